@@ -38,7 +38,8 @@ impl Postgres {
                 self.set_data_major(contents.major);
                 self.warn_of_fixed_target();
                 let unfinished = self.files_quick(|config| Ok(bootstrap_record::unfinished(config))).await;
-                self.shared().adopted_unfinished_bootstrap = matches!(unfinished, Ok(Some(_)));
+                let is_unfinished = matches!(unfinished, Ok(Some(_)));
+                self.0.lifecycle.with(|lifecycle| lifecycle.adopted_unfinished_bootstrap = is_unfinished);
                 if let Err(error) = self.adopt_files(contents.recovery_configured, contents.pid_file.is_some()).await {
                     tracing::warn!("cannot read the existing configuration files: {}", error.with_causes());
                 }
@@ -57,7 +58,7 @@ impl Postgres {
         self.load_last_good().await?;
         let markers = self.0.markers.clone();
         let kept = self.files_quick(move |_| Ok(markers.read(Marker::RestoreCommand))).await?;
-        self.shared().kept_restore_command = kept;
+        self.0.conf.with(|conf| conf.kept_restore_command = kept);
         if is_standby || has_started {
             let own = self.files_quick(files::read_agent_conf).await?;
             let mut recovery = own.map(|own| own.recovery).unwrap_or_default();
@@ -65,21 +66,24 @@ impl Postgres {
             // from the file, PostgreSQL would log at every reload that they cannot be changed without a restart.
             recovery.retain(|name, _| is_standby || name.starts_with("recovery_target"));
             let conninfo = recovery.get("primary_conninfo").map_or("", String::as_str);
-            self.shared().source_name.adopt(conninfo, &self.config().name);
-            self.shared().recovery = recovery;
+            let config = self.config();
+            self.0.source_name.with(|source_name| source_name.adopt(conninfo, &config.name));
+            self.0.conf.with(|conf| conf.recovery = recovery);
         }
-        let mut shared = self.shared();
         // Patroni and older releases keep no record of the last start. Their file is the best evidence of it.
-        if has_started && shared.last_good.record.parameters.is_empty() {
-            shared.last_good.record.parameters = shared.parameters.clone();
-        }
+        self.0.conf.with(|conf| {
+            if has_started && conf.last_good.record.parameters.is_empty() {
+                conf.last_good.record.parameters = conf.parameters.clone();
+            }
+        });
         Ok(())
     }
 
     /// A stopped former primary gets the role `demoted`, so that it is not started as a primary automatically.
     pub(crate) async fn adopt_stopped(&self, recovery_configured: bool) {
         self.refresh_control(Deadline::after(TIMEOUT)).await;
-        let readable = self.shared().control.as_ref().is_some_and(|control| control.state != ControlState::Unknown);
+        let state = self.0.shared.with(|data| data.control.as_ref().map(|control| control.state));
+        let readable = state.is_some_and(|state| state != ControlState::Unknown);
         self.set_state(State::Stopped);
         self.set_role(match (readable, recovery_configured) {
             (false, _) => Role::Uninitialized,
@@ -95,14 +99,14 @@ impl Postgres {
         if let Ok(Err(error)) = tokio::time::timeout(TIMEOUT, self.load_restored_access()).await {
             tracing::warn!("cannot check whether the data was restored: {}", error.with_causes());
         }
-        let is_unfinished = self.shared().adopted_unfinished_bootstrap;
+        let is_unfinished = self.0.lifecycle.with(|lifecycle| lifecycle.adopted_unfinished_bootstrap);
         if !is_unfinished && let Err(error) = self.files_quick(bootstrap_record::record_use).await {
             tracing::warn!("cannot record that bootstrap.method must not overwrite this data: {}", error.with_causes());
         }
         let Some(postmaster) = self.postmaster() else { return };
         self.set_role(if contents.recovery_configured { Role::Replica } else { Role::Primary });
         // The jobs that finish a restore decide about its promotion.
-        self.shared().may_be_promoting = !is_unfinished && !contents.unfinished_restore;
+        self.0.shared.with(|server| server.may_be_promoting = !is_unfinished && !contents.unfinished_restore);
         let result = tokio::time::timeout(TIMEOUT, self.query_once(&postmaster)).await;
         match result.unwrap_or(Err(PgError::TimedOut(TIMEOUT))) {
             Ok(live) => self.adopt_live_server(&live).await,
@@ -117,7 +121,7 @@ impl Postgres {
     /// Gives an adopted standby the role `promoted` if it was told to promote. It becomes a primary without any further
     /// step, so it has to keep its lock or be stopped. PostgreSQL removes the file `promote` when it has seen it.
     pub(crate) async fn adopt_promotion(&self, client: &mut Client, live: &Live) -> Result<(), PgError> {
-        if self.shared().may_be_promoting && !live.is_primary() {
+        if self.0.shared.with(|server| server.may_be_promoting) && !live.is_primary() {
             let is_requested = self.files_quick(|config| Ok(config.data_dir.join("promote").exists())).await;
             let has_begun = match client.query(FAILS_IF_PROMOTING).await {
                 Ok(_) => false,
@@ -129,7 +133,7 @@ impl Postgres {
                 self.set_role(Role::Promoted);
             }
         }
-        self.shared().may_be_promoting = false;
+        self.0.shared.with(|server| server.may_be_promoting = false);
         Ok(())
     }
 
@@ -137,7 +141,7 @@ impl Postgres {
     async fn adopt_addresses(&self) {
         let config = self.config();
         let addresses = Addresses::new(&config, crate::supervisor::sockets(&config));
-        self.shared().addresses = addresses;
+        self.0.addresses.set(addresses);
     }
 
     async fn adopt_live_server(&self, live: &Live) {
@@ -151,14 +155,14 @@ impl Postgres {
     }
 
     async fn adopt_configuration(&self, live: &Live) -> Result<(), PgError> {
-        if live.standby().is_some() && self.shared().recovery.is_empty() {
+        if live.standby().is_some() && self.0.conf.with(|conf| conf.recovery.is_empty()) {
             let mut active = self.query_active_settings().await?;
             // The options of a point-in-time recovery must not reach the file, and through it later backups.
             if active.get("recovery_target_action").is_some_and(|action| action.from_command_line) {
                 active.clear();
             }
             let set = active.into_iter().filter(|(_, current)| !current.value.is_empty());
-            self.shared().recovery = set.map(|(name, current)| (name, current.value)).collect();
+            self.0.conf.with(|conf| conf.recovery = set.map(|(name, current)| (name, current.value)).collect());
         }
         let directories = self.files_quick(check_socket_directories).await;
         self.converge(None).await;

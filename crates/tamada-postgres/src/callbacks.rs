@@ -86,14 +86,14 @@ impl Postgres {
 impl Postgres {
     /// Records that a callback event occurred. Returns `false` during a bootstrap, when callbacks are suppressed.
     fn record_callback(&self, callback: Callback) -> bool {
-        let mut shared = self.shared();
+        let is_allowed = !self.0.shared.with(|bootstrap| bootstrap.is_running);
         match callback {
             Callback::OnStart | Callback::OnStop | Callback::OnRestart | Callback::OnRoleChange => {
-                shared.callback_called |= !shared.bootstrapping;
+                self.0.lifecycle.with(|lifecycle| lifecycle.callback_called |= is_allowed);
             }
             Callback::OnReload => {}
         }
-        !shared.bootstrapping
+        is_allowed
     }
 }
 

@@ -32,7 +32,7 @@ impl Postgres {
         let config = self.config();
         // Its history is its source's, which may be just what an earlier primary here has found foreign.
         if config.is_standby_cluster {
-            self.shared().cluster_history = ClusterHistory::default();
+            self.0.cluster_history.set(ClusterHistory::default());
             return;
         }
         let is_primary = facts.probe.live().is_some_and(|live| live.is_primary());
@@ -42,13 +42,12 @@ impl Postgres {
         let own = local_history(facts).filter(|local| leads || lacks_ancestors(local.timeline())).or(recorded);
         let is_foreign = |timeline: &Timeline| own.as_ref().is_none_or(|own| own.span(*timeline).is_none());
         let foreign = foreign.iter().copied().filter_map(Timeline::new).filter(is_foreign).collect();
-        self.shared().cluster_history = ClusterHistory { system_id: cluster.system_id(), own, foreign };
+        self.0.cluster_history.set(ClusterHistory { system_id: cluster.system_id(), own, foreign });
     }
 
     /// `None` if it is unknown, or the cluster has another system ID.
     pub(crate) fn own_history(&self, system_id: SystemId) -> Option<Lineage> {
-        let known = &self.shared().cluster_history;
-        known.own.clone().filter(|_| known.system_id == Some(system_id))
+        self.0.cluster_history.with(|known| known.own.clone().filter(|_| known.system_id == Some(system_id)))
     }
 
     /// Every catalog passes through this, after the archive is listed and before anything is chosen from it.
@@ -63,7 +62,7 @@ impl Postgres {
     /// the fork follows the other cluster, and any other does not start.
     pub(crate) fn without_foreign_histories(&self, command: &str) -> String {
         let files: Vec<String> =
-            self.shared().cluster_history.foreign.iter().copied().map(history::file_name).collect();
+            self.0.cluster_history.with(|known| known.foreign.iter().copied().map(history::file_name).collect());
         match files.is_empty() || command.is_empty() {
             true => command.to_owned(),
             false => format!("case %f in {}) exit 1;; esac; {command}", files.join("|")),
@@ -74,8 +73,8 @@ impl Postgres {
     ///
     /// Only the IDs that it would take are reserved. A file after a gap would later be a standby's newest.
     pub(crate) async fn skip_foreign_timelines(&self) -> Result<(), PgError> {
-        let foreign = self.shared().cluster_history.foreign.clone();
-        let recorded = self.shared().control.as_ref().and_then(|control| control.timeline());
+        let foreign = self.0.cluster_history.with(|known| known.foreign.clone());
+        let recorded = self.0.shared.with(|data| data.timeline());
         let Some(mut last) = recorded.filter(|_| !foreign.is_empty()) else { return Ok(()) };
         self.files_quick(move |config| {
             loop {

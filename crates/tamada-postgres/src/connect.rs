@@ -71,7 +71,7 @@ impl Postgres {
 
     /// Where the local server listens now.
     pub(crate) fn local_address(&self, protocol: Protocol) -> (Host, u16) {
-        let addresses = self.shared().addresses.clone();
+        let addresses = self.0.addresses.get();
         let port = self.postmaster().and_then(|postmaster| postmaster.port).unwrap_or(addresses.port);
         (addresses.host(protocol, port), port)
     }

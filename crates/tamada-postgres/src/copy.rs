@@ -90,7 +90,7 @@ impl RestoredCopy {
             ..PostgresConfig::clone(&config)
         };
         let own = Postgres::new(config, member.tools().major());
-        own.shared().addresses = crate::address::Addresses::of_socket(&directory, port);
+        own.0.addresses.set(crate::address::Addresses::of_socket(&directory, port));
         Self { member: member.clone(), own, directory, server: None }
     }
 

@@ -20,8 +20,9 @@ impl Postgres {
         let markers = self.0.markers.clone();
         let text = self.files_quick(move |_| Ok(markers.read(Marker::LeaderName))).await.ok().flatten();
         let parts = text.as_deref().and_then(|text| text.split_once('\n'));
-        self.shared().leader_name =
+        let record =
             parts.map(|(postmaster, name)| LeaderName { postmaster: postmaster.to_owned(), name: name.into() });
+        self.0.shared.with(|server| server.leader_name = record);
     }
 
     /// The former name is kept until the lock and `/sync` both have the new one.
@@ -34,7 +35,7 @@ impl Postgres {
         };
         let text = format!("{postmaster}\n{name}");
         let record = LeaderName { postmaster, name };
-        if self.shared().leader_name.replace(record.clone()) == Some(record) {
+        if self.0.shared.with(|server| server.leader_name.replace(record.clone())) == Some(record) {
             return;
         }
         let markers = self.0.markers.clone();
@@ -46,7 +47,11 @@ impl Postgres {
     }
 
     pub(crate) fn former_name(&self) -> Option<MemberName> {
-        let record = self.shared().leader_name.clone().filter(|record| record.name != self.config().name)?;
+        let record = self
+            .0
+            .shared
+            .with(|server| server.leader_name.clone())
+            .filter(|record| record.name != self.config().name)?;
         (Some(record.postmaster) == self.postmaster_identity()).then_some(record.name)
     }
 

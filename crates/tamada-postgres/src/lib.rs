@@ -5,6 +5,7 @@
 //!
 //! | Topic | Files |
 //! |---|---|
+//! | what is remembered, and until when | `state.rs` |
 //! | what a probe reports | `probe.rs`, `inspect/` |
 //! | how a hung disk or server is noticed | `stall/` |
 //! | how a server is started, stopped, cloned and rewound | `job/` |
@@ -26,6 +27,7 @@ mod copy;
 mod disk;
 mod divergence;
 mod error;
+mod guarded;
 pub mod hba;
 mod heartbeat;
 mod inspect;
@@ -50,6 +52,7 @@ mod session_settings;
 mod setup;
 mod slots;
 mod stall;
+mod state;
 mod storage;
 mod supervisor;
 mod synchronous;

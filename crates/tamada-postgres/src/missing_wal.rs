@@ -30,8 +30,6 @@ pub(crate) struct MissingWal {
     refused: Option<Follower>,
     /// Whether the flag exists, and under which postmaster that was established.
     flag: Option<(i32, bool)>,
-    /// Set by a clone from the repository, and cleared when the standby streams. Meanwhile no second one is tried.
-    pub has_unproven_clone: bool,
 }
 
 /// A standby cluster gets no command: its own repository may hold the timelines of an earlier promotion, which are not
@@ -71,13 +69,13 @@ impl Postgres {
     /// Records that this upstream has removed the next WAL. Returns whether the repository is tried from now on.
     pub(crate) async fn record_missing_wal(&self, primary_conninfo: &str) -> bool {
         let refused = self.postmaster().map(|postmaster| (postmaster.pid, primary_conninfo.to_owned()));
-        self.shared().missing_wal.refused = refused;
+        self.0.shared.with(|data| data.missing_wal.refused = refused);
         self.update_flag().await == Some(true)
     }
 
     /// Also ends a read of the repository that is under way.
     pub(crate) async fn leave_repository(&self) {
-        self.shared().missing_wal.refused = None;
+        self.0.shared.with(|data| data.missing_wal.refused = None);
         self.update_flag().await;
     }
 
@@ -86,8 +84,8 @@ impl Postgres {
         let receiver = probe.live().and_then(|live| live.standby()?.receiver.as_ref());
         // A receiver has a timeline only after the first message from the upstream.
         if receiver.is_some_and(|receiver| receiver.timeline.is_some()) && !self.is_stuck() {
-            self.shared().missing_wal.has_unproven_clone = false;
-            self.shared().missing_wal.refused = None;
+            self.0.has_unproven_clone.set(false);
+            self.0.shared.with(|data| data.missing_wal.refused = None);
         }
         if self.flag_change().is_some() {
             let postgres = self.clone();
@@ -98,14 +96,18 @@ impl Postgres {
     /// The wanted state of the flag, if it differs from the known one.
     fn flag_change(&self) -> Option<(i32, bool)> {
         let pid = self.postmaster()?.pid;
-        let shared = &mut *self.shared();
-        let upstream = shared.recovery.get("primary_conninfo").filter(|_| shared.role == Role::Replica);
-        let missing = &mut shared.missing_wal;
-        missing.refused.take_if(|(postmaster, conninfo)| *postmaster != pid || Some(&*conninfo) != upstream);
-        let has_command = shared.recovery.get("restore_command").is_some_and(|command| is_implied(command));
-        let was_set = missing.flag.is_some_and(|(_, is_set)| is_set);
-        let wanted = Some((pid, has_command && missing.refused.is_some()));
-        wanted.filter(|_| (has_command || was_set) && wanted != missing.flag)
+        let (upstream, has_command) = self.0.conf.with(|conf| {
+            let has_command = conf.recovery.get("restore_command").is_some_and(|command| is_implied(command));
+            (conf.recovery.get("primary_conninfo").cloned(), has_command)
+        });
+        let follower = upstream.filter(|_| self.role() == Role::Replica).map(|upstream| (pid, upstream));
+        self.0.shared.with(|data| {
+            let missing = &mut data.missing_wal;
+            missing.refused.take_if(|refused| Some(&*refused) != follower.as_ref());
+            let was_set = missing.flag.is_some_and(|(_, is_set)| is_set);
+            let wanted = Some((pid, has_command && missing.refused.is_some()));
+            wanted.filter(|_| (has_command || was_set) && wanted != missing.flag)
+        })
     }
 
     /// Returns the new state, if it has changed. The next probe repeats a change that fails.
@@ -113,7 +115,7 @@ impl Postgres {
         let turn = tokio::time::timeout(TURN_TIMEOUT, self.0.changing_wal_flag.clone().lock_owned()).await.ok()?;
         let (postmaster, is_set) = self.flag_change()?;
         let postgres = self.clone();
-        let replayed = self.shared().control.as_ref().and_then(|control| control.timeline());
+        let replayed = self.0.shared.with(|data| data.timeline());
         let wal = replayed.zip(self.segment_size().and_then(SegmentSize::new));
         // The thread records the result itself, because it may outlast the timeout.
         let changed = self.files_quick(move |config| {
@@ -127,7 +129,7 @@ impl Postgres {
                 Err(error) if is_set || error.kind() != io::ErrorKind::NotFound => {
                     return Err(PgError::file("updating", &path)(error));
                 }
-                Ok(()) | Err(_) => postgres.shared().missing_wal.flag = Some((postmaster, is_set)),
+                Ok(()) | Err(_) => postgres.0.shared.with(|data| data.missing_wal.flag = Some((postmaster, is_set))),
             }
             Ok(())
         });

@@ -1,5 +1,6 @@
 //! Rotated passwords: sets them on the primary, and logs in to local data that has not got them yet.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use postgres_protocol::escape::{escape_identifier, escape_literal};
@@ -14,9 +15,13 @@ const INVALID_PASSWORD: &str = "28P01";
 /// After all former passwords were refused. Each attempt costs a process and a line in the server's log.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(10);
 
+/// By user; updated by each local login. A stale value costs one failed login.
+#[derive(Default)]
+pub(crate) struct FormerLogins(BTreeMap<String, FormerLogin>);
+
 /// What the last login of one user to the local server has shown, unless its current password worked.
 #[derive(Clone)]
-pub(crate) enum FormerLogin {
+enum FormerLogin {
     Accepted(Secret),
     AllRefused { retry: Deadline },
 }
@@ -32,13 +37,13 @@ impl Postgres {
         }
         client.disable_logging_and_sync_commit().await?;
         client.query(&format!("ALTER ROLE {} PASSWORD {}", escape_identifier(role), escape_literal(verifier))).await?;
-        self.shared().former_logins.remove(role);
+        self.0.former_logins.with(|logins| logins.0.remove(role));
         Ok(true)
     }
 
     /// Whether the WAL receiver would reconnect with a former password. The HA cycle rewrites the password file.
     pub async fn receiver_has_former_password(&self) -> Result<bool, PgError> {
-        if !self.shared().recovery.contains_key("primary_conninfo") {
+        if !self.0.conf.with(|conf| conf.recovery.contains_key("primary_conninfo")) {
             return Ok(false);
         }
         self.files_quick(|config| Ok(pgpass::has_any(&config.pgpass, &config.replication.former_passwords))).await
@@ -49,7 +54,7 @@ impl Postgres {
         let Some(current) = target.password.as_ref().filter(|_| !former.is_empty()) else {
             return connect(&target).await;
         };
-        let last = self.shared().former_logins.get(&target.user).cloned();
+        let last = self.0.former_logins.with(|logins| logins.0.get(&target.user).cloned());
         let accepted = match last {
             Some(FormerLogin::AllRefused { retry }) if !retry.has_passed() => return connect(&target).await,
             Some(FormerLogin::AllRefused { .. }) | None => None,
@@ -59,13 +64,10 @@ impl Postgres {
         for password in candidates {
             match connect(&Target { password: Some(password.clone()), ..target.clone() }).await {
                 Ok(client) => {
-                    let mut shared = self.shared();
-                    match password == current {
-                        true => shared.former_logins.remove(&target.user),
-                        false => {
-                            shared.former_logins.insert(target.user.clone(), FormerLogin::Accepted(password.clone()))
-                        }
-                    };
+                    self.0.former_logins.with(|logins| match password == current {
+                        true => logins.0.remove(&target.user),
+                        false => logins.0.insert(target.user.clone(), FormerLogin::Accepted(password.clone())),
+                    });
                     return Ok(client);
                 }
                 Err(PgError::Refused { sqlstate, .. }) if sqlstate == INVALID_PASSWORD => {}
@@ -77,7 +79,7 @@ impl Postgres {
         // A standby may have replayed the rotation during the search.
         connect(&target).await.inspect_err(|_| {
             let refused = FormerLogin::AllRefused { retry: Deadline::after(SEARCH_INTERVAL) };
-            self.shared().former_logins.insert(target.user.clone(), refused);
+            self.0.former_logins.with(|logins| logins.0.insert(target.user.clone(), refused));
         })
     }
 }

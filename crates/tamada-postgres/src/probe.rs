@@ -20,7 +20,7 @@ use crate::inspect::sender_names::Local;
 use crate::inspect::{control, history, monitor, replication_commands, timeline_fingerprint};
 use crate::process::pid_file::Status;
 use crate::process::postmaster::Postmaster;
-use crate::supervisor::SharedState;
+use crate::state::Lifecycle;
 use crate::tools::Tool;
 use crate::{PgError, Postgres, bootstrap_record, wal};
 
@@ -32,7 +32,18 @@ const SHORTCUT_TIMEOUT: Duration = Duration::from_millis(50);
 const TIMED_OUT: &str = "timed out";
 
 /// What a scan finds in a data directory that is not empty.
-pub(crate) type Scan = (Contents, Option<BootstrapMethod>);
+type Scan = (Contents, Option<BootstrapMethod>);
+
+/// What one probe leaves for the next. A scan precedes the discovery of its postmaster, so this is no `ServerState`.
+#[derive(Default)]
+pub(crate) struct LastProbe {
+    /// With the pid of the postmaster that ran then. It stands in for a scan that is slow.
+    scan: Option<(i32, Scan)>,
+    /// The error of the monitoring query; it is logged when it changes.
+    query_error: Option<String>,
+    /// Whether a failure of that query was logged as an error, so that its end is logged too.
+    query_failure_logged: bool,
+}
 
 /// The input of a probe.
 #[derive(Clone, Copy, Debug)]
@@ -90,7 +101,12 @@ impl Postgres {
         }
         let waits = self.update_watches(&answers);
         let outdated_binary = self.outdated_binary();
-        let shared = self.shared();
+        let Lifecycle { role, state, callback_called, .. } = self.0.lifecycle.get();
+        let (pending_restart, pending) = self.0.conf.with(|conf| (conf.pending_restart.clone(), conf.pending.all()));
+        let (refused_slots, copied_slots) = self
+            .0
+            .shared
+            .with(|server| (server.slot_copies.refused.clone(), server.slot_copies.proofs.found().cloned()));
         PostgresFacts {
             observed_at: mono(),
             queried_at,
@@ -98,19 +114,19 @@ impl Postgres {
             process,
             probe: answers,
             overdue,
-            state: shared.state,
-            role: shared.role,
-            pending_restart: shared.pending_restart.clone().into_iter().chain(outdated_binary).collect(),
-            pending_configuration: shared.pending.all().into_iter().chain(shared.slot_copies.refused.clone()).collect(),
+            state,
+            role,
+            pending_restart: pending_restart.into_iter().chain(outdated_binary).collect(),
+            pending_configuration: pending.into_iter().chain(refused_slots).collect(),
             waits,
-            callback_called: shared.callback_called,
+            callback_called,
             can_rewind,
             standstill,
-            discarded: shared.discarded,
-            copied_slots: shared.slot_copies.proofs.found().cloned(),
+            discarded: self.0.shared.with(|data| data.discarded),
+            copied_slots,
             former_name,
             upgrade,
-            stopped_recovery: shared.stopped_recovery.clone(),
+            stopped_recovery: self.0.shared.with(|bootstrap| bootstrap.stopped_recovery.clone()),
         }
     }
 
@@ -128,7 +144,7 @@ impl Postgres {
     /// primary at once, which a busy disk must not cause.
     async fn scan(&self, timeout: Duration) -> (Result<Option<Scan>, String>, Option<u64>) {
         let (config, markers) = (self.config(), self.0.markers.clone());
-        let watched = self.shared().schedule.watched();
+        let watched = self.0.conf.with(|conf| conf.schedule.watched());
         let upgrade = self.0.upgrade.clone();
         let read = self.0.stall.timed_scan(&self.data_dir(), move || {
             upgrade.refresh(&config.data_dir);
@@ -141,14 +157,14 @@ impl Postgres {
                 self.record_tablespaces(tablespaces);
                 let pid = contents.pid_file.as_ref().map(|file| file.pid);
                 let scan = (*contents, method);
-                self.shared().last_scan = pid.map(|pid| (pid, scan.clone()));
+                self.0.last_probe.with(|last| last.scan = pid.map(|pid| (pid, scan.clone())));
                 (Ok(Some(scan)), Some(fingerprint))
             }
             Ok((Files::Empty, .., fingerprint)) => (Ok(None), Some(fingerprint)),
             Ok((Files::Unreadable(why), .., fingerprint)) => (Err(why), Some(fingerprint)),
             Err(error) => {
                 let running = self.postmaster().map(|postmaster| postmaster.pid);
-                let last = self.shared().last_scan.clone().filter(|(pid, _)| Some(*pid) == running);
+                let last = self.0.last_probe.with(|last| last.scan.clone()).filter(|(pid, _)| Some(*pid) == running);
                 (last.map(|(_, scan)| Some(scan)).ok_or(error.to_string()), None)
             }
         }
@@ -165,7 +181,7 @@ impl Postgres {
         let fresh = postmaster.is_none();
         // These stages rename `pg_control`.
         let is_in_flux = self.0.upgrade.is_at(UpgradeStage::Building) || self.0.upgrade.is_at(UpgradeStage::Exchanging);
-        if !is_in_flux && (fresh || self.shared().control.is_none()) {
+        if !is_in_flux && (fresh || self.0.shared.with(|data| data.control.is_none())) {
             self.refresh_control(deadline).await;
         }
         // After a crash, the file describes the previous postmaster until the new one replaces it.
@@ -173,15 +189,15 @@ impl Postgres {
         let status = pid_file.map_or(Status::Unknown, |file| file.status);
         let newest_timeline = self.newest_in_files(deadline).await;
         let restores = self.config().bootstrap.method.as_ref().is_some_and(|(_, it)| crate::job::is_built_in(it));
-        let shared = self.shared();
+        let (system_id, control) = self.0.shared.with(|data| (data.system_id, data.control.clone()));
         // If another member has restored the cluster meanwhile, this data is replaced: the repository has all of it.
         let was_interrupted = restores
-            && shared.adopted_unfinished_bootstrap
+            && self.0.lifecycle.with(|lifecycle| lifecycle.adopted_unfinished_bootstrap)
             && bootstrap_method.as_ref().is_some_and(|method| method.status == MethodStatus::Unfinished);
         let present = DataDirInfo {
             major: contents.major,
-            system_id: shared.system_id,
-            control: shared.control.clone(),
+            system_id,
+            control,
             backup_label: contents.backup_label,
             recovery_configured: contents.recovery_configured,
             unfinished_rewind: contents.unfinished_rewind,
@@ -193,12 +209,11 @@ impl Postgres {
             fingerprint: None,
             received_fingerprint: None,
         };
-        drop(shared);
         (DataDir::DataDirInfo(Box::new(present)), self.known_process(), status)
     }
 
     async fn newest_in_files(&self, deadline: Deadline) -> Option<Timeline> {
-        let from = self.shared().control.as_ref()?.timeline()?;
+        let from = self.0.shared.with(|data| data.timeline())?;
         let data_dir = self.data_dir();
         self.0.disk.probes.run(deadline.left() / 2, move || history::newest(&data_dir, from)).await.ok()
     }
@@ -214,7 +229,7 @@ impl Postgres {
         if present.newest_timeline.is_some() && answers.live().is_some_and(Live::has_unreplayed_wal) {
             present.newest_timeline = self.newest_in_files(deadline).await;
         }
-        let known = self.shared().fingerprint.filter(|origin| origin.timeline == timeline);
+        let known = self.0.shared.with(|server| server.fingerprint).filter(|origin| origin.timeline == timeline);
         present.fingerprint = match (known, present.control.as_ref().and_then(control::segment_size)) {
             (None, Some(segment_size)) if timeline != Timeline::FIRST => {
                 let config = self.config();
@@ -223,7 +238,7 @@ impl Postgres {
             }
             (known, _) => known,
         };
-        self.shared().fingerprint = present.fingerprint;
+        self.0.shared.with(|server| server.fingerprint = present.fingerprint);
         present.history =
             self.history(timeline, deadline).await.map(|own| own.switch_points().to_vec()).unwrap_or_default();
         if let Some(newest) = present.newest_timeline.filter(|newest| *newest > timeline) {
@@ -234,14 +249,14 @@ impl Postgres {
 
     /// The history of `timeline`, cached after the first read.
     async fn history(&self, timeline: Timeline, deadline: Deadline) -> Option<Lineage> {
-        let known = self.shared().history.clone().filter(|known| known.timeline() == timeline);
+        let known = self.0.shared.with(|server| server.history.clone()).filter(|known| known.timeline() == timeline);
         if timeline == Timeline::FIRST || known.is_some() {
             return known;
         }
         let data_dir = self.data_dir();
         let read = move || history::lineage(&data_dir, timeline);
         let found = self.0.disk.probes.run(deadline.left() / 2, read).await.ok().flatten();
-        self.shared().history = found.clone();
+        self.0.shared.with(|server| server.history = found.clone());
         found
     }
 
@@ -275,40 +290,27 @@ impl Postgres {
         Ok(self.0.disk.probes.run(FINGERPRINT_TIMEOUT, find).await?)
     }
 
-    /// Clears what is cached about a data directory that is gone or about to be replaced.
-    pub(crate) fn forget_data(&self) {
-        let mut shared = self.shared();
-        shared.system_id = None;
-        shared.control = None;
-        shared.major = None;
-        shared.timeline = None;
-        shared.fingerprint = None;
-        shared.history = None;
-        shared.discarded = None;
-        shared.standstill = Default::default();
-    }
-
     /// Runs pg_controldata, unless its cached output is current. Does nothing while a replica is being created.
     pub(crate) async fn refresh_control(&self, deadline: Deadline) {
         if self.state() == State::CreatingReplica {
             return;
         }
         let input = self.control_input(deadline).await;
-        let is_known = |shared: &SharedState| shared.control.is_some() && shared.control_input == input;
-        if input.is_some() && is_known(&self.shared()) {
+        if input.is_some() && self.0.shared.with(|data| data.control.is_some() && data.control_input == input) {
             return;
         }
         match control::run_pg_controldata(self.tools(), &self.data_dir(), deadline.left()).await {
-            Ok(data) => {
+            Ok(output) => {
                 let is_unchanged = input.is_some() && input == self.control_input(deadline).await;
-                let mut shared = self.shared();
-                shared.system_id = data.system_id;
-                shared.control = Some(data.control);
-                shared.control_input = input.filter(|_| is_unchanged);
+                self.0.shared.with(|data| {
+                    data.system_id = output.system_id;
+                    data.control = Some(output.control);
+                    data.control_input = input.filter(|_| is_unchanged);
+                });
             }
             Err(error) => {
                 tracing::error!("Error when calling pg_controldata: {}", error.with_causes());
-                self.shared().control = None;
+                self.0.shared.with(|data| data.control = None);
             }
         }
     }
@@ -364,9 +366,9 @@ impl Postgres {
         {
             // A hung postmaster accepts no new connections, while the kept one still responds.
             let result = deadline.limit(self.standby_timeline(leader)).await;
-            standby.timeline = result.unwrap_or_else(|| self.shared().timeline);
+            standby.timeline = result.unwrap_or_else(|| self.0.shared.with(|server| server.timeline));
             standby.stuck = self.check_catch_up(standby, mono());
-            self.shared().slot_copies.proofs.observe(live, mono());
+            self.0.shared.with(|server| server.slot_copies.proofs.observe(live, mono()));
         }
         answers
     }
@@ -381,17 +383,17 @@ impl Postgres {
 
     /// Logs why the monitoring query fails, whatever the HA cycle decides: once for each new error, and when it ends.
     fn log_query_error(&self, error: Option<String>, answers: &Probe) {
-        let previous = std::mem::replace(&mut self.shared().query_error, error.clone());
+        let previous = self.0.last_probe.with(|last| std::mem::replace(&mut last.query_error, error.clone()));
         match error {
             _ if error == previous => {}
-            None if std::mem::take(&mut self.shared().query_failure_logged) => {
+            None if self.0.last_probe.with(|last| std::mem::take(&mut last.query_failure_logged)) => {
                 tracing::info!("the agent can now query PostgreSQL");
             }
             None => {}
             // A server that is starting or stopping is not an error.
             Some(error) if *answers == Probe::Rejecting => tracing::info!("{error}"),
             Some(error) => {
-                self.shared().query_failure_logged = true;
+                self.0.last_probe.with(|last| last.query_failure_logged = true);
                 tracing::error!("the agent cannot query PostgreSQL: {error}");
             }
         }
@@ -410,7 +412,7 @@ impl Postgres {
         };
         self.observe_slots(&mut live);
         self.adopt_promotion(client, &live).await?;
-        let left_behind = self.shared().sender_names.left_behind(&live.replication);
+        let left_behind = self.0.sender_names.with(|names| names.left_behind(&live.replication));
         for (pid, name) in left_behind {
             tracing::info!("terminating walsender {pid}, which holds the slot of {name} for its former address");
             match client.query(&format!("SELECT pg_catalog.pg_terminate_backend({pid})")).await {
@@ -423,13 +425,13 @@ impl Postgres {
             self.check_local_wal(standby, mono()).await;
         }
         let config = self.config();
-        let mut shared = self.shared();
         let local = Local { name: &config.name, use_slots: config.use_slots, position: live.wal_position() };
-        shared.sender_names.mark(&mut live.replication, local, mono());
-        shared.server_version = Some(live.server_version);
-        shared.slots = Some(live.slots.clone());
-        shared.receiver = live.standby().and_then(|standby| standby.receiver.clone());
-        drop(shared);
+        self.0.sender_names.with(|names| names.mark(&mut live.replication, local, mono()));
+        self.0.shared.with(|server| {
+            server.version = Some(live.server_version);
+            server.slots = Some(live.slots.clone());
+            server.receiver = live.standby().and_then(|standby| standby.receiver.clone());
+        });
         self.watch_senders(&live);
         Ok(live)
     }
@@ -441,17 +443,16 @@ impl Postgres {
     /// and b receives it all while its agent cannot read the DCS. b then reports the old timeline, so c ignores b's
     /// position and is promoted without a's commits.
     pub(crate) async fn standby_timeline(&self, leader: Option<Timeline>) -> Option<Timeline> {
-        let (cached, streams) = {
-            let shared = self.shared();
-            (shared.timeline, shared.receiver.as_ref().is_some_and(|receiver| receiver.timeline == leader))
-        };
+        let (cached, streams) = self.0.shared.with(|server| {
+            (server.timeline, server.receiver.as_ref().is_some_and(|receiver| receiver.timeline == leader))
+        });
         if cached.is_some() && cached == leader && streams {
             return cached;
         }
         if let Err(error) = self.replayed_timeline().await {
             tracing::warn!("cannot query the timeline of the local standby: {}", error.with_causes());
         }
-        self.shared().timeline
+        self.0.shared.with(|server| server.timeline)
     }
 
     /// The timeline of the last replayed record. `IDENTIFY_SYSTEM` needs a new connection, so its last answer stands
@@ -459,11 +460,13 @@ impl Postgres {
     pub(crate) async fn replayed_timeline(&self) -> Result<Timeline, PgError> {
         let data_dir = self.data_dir();
         let newest = self.0.disk.probes.run(SHORTCUT_TIMEOUT, move || wal::newest_timeline(&data_dir)).await;
-        if let Some(known) = newest.ok().flatten().filter(|newest| self.shared().timeline == Some(*newest)) {
+        if let Some(known) =
+            newest.ok().flatten().filter(|newest| self.0.shared.with(|server| server.timeline) == Some(*newest))
+        {
             return Ok(known);
         }
         let timeline = replication_commands::identify(&mut self.connect_replication_locally().await?).await?.timeline;
-        self.shared().timeline = Some(timeline);
+        self.0.shared.with(|server| server.timeline = Some(timeline));
         Ok(timeline)
     }
 
@@ -487,13 +490,17 @@ impl Postgres {
         if !self.config().use_pg_rewind {
             return false;
         }
-        let suited = self.shared().control.as_ref().is_some_and(|control| control.wal_log_hints || control.checksums);
+        let suited = self
+            .0
+            .shared
+            .with(|data| data.control.as_ref().is_some_and(|control| control.wal_log_hints || control.checksums));
         suited && self.rewind_works(deadline).await
     }
 
     async fn rewind_works(&self, deadline: Deadline) -> bool {
-        if let Some(known) = self.shared().rewind_works {
-            return known;
+        let known = self.tools().rewind_works();
+        if let Some(works) = known.get() {
+            return *works;
         }
         let timeout = deadline.left();
         let command = child::command(&self.tools().path(Tool::PgRewind));
@@ -502,8 +509,6 @@ impl Postgres {
             // A timeout may come from a busy machine or a late probe, so it is not cached.
             return false;
         }
-        let works = result.is_ok_and(|output| output.ok());
-        self.shared().rewind_works = Some(works);
-        works
+        *known.get_or_init(|| result.is_ok_and(|output| output.ok()))
     }
 }

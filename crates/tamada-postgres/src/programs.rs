@@ -17,7 +17,7 @@ impl Postgres {
 
     /// Records what `PG_VERSION` says.
     pub(crate) fn set_data_major(&self, major: Option<PgMajor>) {
-        self.shared().major = major;
+        self.0.shared.with(|data| data.major = major);
         self.use_programs(major);
     }
 
@@ -25,7 +25,6 @@ impl Postgres {
         if major.is_some_and(|major| self.tools().select(major)) {
             tracing::info!("using PostgreSQL's programs in {}", self.tools().location());
             setup::warn_if_untested(self.tools().major());
-            self.shared().rewind_works = None;
         }
     }
 

@@ -12,6 +12,8 @@ mod native;
 mod record;
 pub mod slot_files;
 
+use std::panic::RefUnwindSafe;
+
 use postgres_protocol::escape::escape_literal;
 use tamada_model::document::scalar_text;
 use tamada_model::{
@@ -70,14 +72,14 @@ impl Postgres {
             self.mark_permanent(&mut existing, plan.place == SlotServerRole::Primary);
             plan_actions(plan, &self.without_citus_slots(plan, &existing))
         };
-        let seen = self.shared().slots.clone();
+        let seen = self.0.shared.with(|server| server.slots.clone());
         if seen.is_some_and(|existing| actions(existing).is_empty()) {
             return Ok(false);
         }
         let Some(postmaster) = self.postmaster() else { return Ok(false) };
         let mut turn = self.heartbeat(postmaster.pid).await?;
         let existing = monitor::slots(&mut turn.client).await?;
-        self.shared().slots = None;
+        self.0.shared.with(|server| server.slots = None);
         let mut created = false;
         for action in actions(existing) {
             created |= self.perform(&mut turn.client, action, &plan.place).await?;
@@ -125,9 +127,11 @@ impl Postgres {
     }
 
     fn latest_timeline(&self) -> Option<Timeline> {
-        let shared = self.shared();
-        let checkpointed = shared.control.as_ref().and_then(|control| control.checkpoint_timeline);
-        shared.timeline.max(shared.fingerprint.map(|origin| origin.timeline)).max(checkpointed)
+        let checkpointed = self.0.shared.with(|data| data.control.as_ref()?.checkpoint_timeline);
+        self.0
+            .shared
+            .with(|server| server.timeline.max(server.fingerprint.map(|origin| origin.timeline)))
+            .max(checkpointed)
     }
 
     /// A refusal, such as reaching `max_replication_slots`, is only logged. As an error it would keep the other slots
@@ -147,9 +151,13 @@ impl Postgres {
         }
     }
 
+    fn slot_copies<R>(&self, access: impl FnOnce(&mut SlotCopies) -> R + RefUnwindSafe) -> R {
+        self.0.shared.with(|server| access(&mut server.slot_copies))
+    }
+
     /// Logs a warning about a slot, unless it repeats the previous one.
     fn warn_about_slot(&self, slot: &str, text: &str) {
-        if self.shared().slot_copies.is_new_warning(slot, text) {
+        if self.slot_copies(|copies| copies.is_new_warning(slot, text)) {
             tracing::warn!("{text}");
         }
     }
@@ -162,8 +170,8 @@ impl Postgres {
             return Ok(());
         }
         let decide = |(feedback, native_sync)| {
-            let mut shared = self.shared();
-            (shared.feedback, shared.consumers.native.decided) = (Some(feedback), Some(native_sync));
+            self.0.conf.with(|conf| conf.feedback = Some(feedback));
+            self.0.consumers.with(|consumers| consumers.native.decided = Some(native_sync));
         };
         decide(wanted);
         let applied = if before == wanted { Ok(()) } else { self.apply().await };

@@ -1,5 +1,6 @@
 //! Sets `synchronous_standby_names` on the running server, and notices when a synchronous standby disconnects.
 
+use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -28,6 +29,10 @@ SELECT current_setting('synchronous_standby_names'), pg_is_in_recovery(),
 /// How long to wait for a walsender to become synchronous. None may be connected.
 const WALSENDER_TIMEOUT: Duration = Duration::from_millis(100);
 
+/// `application_name` → member, for the members whose name is not their `application_name`.
+#[derive(Default)]
+pub(crate) struct Aliases(BTreeMap<String, MemberName>);
+
 impl Postgres {
     /// Sets `synchronous_standby_names`, and returns when the server shows the new value.
     ///
@@ -41,22 +46,24 @@ impl Postgres {
         let _in_progress = InProgress::begin(&self.0.sync_names_writers);
         let text = names.text(self.major());
         // A diverged standby would confirm commits that it does not have.
-        let may_admit_diverged = !text.is_empty() && !self.shared().diverged_standbys_shut_out.initialized();
+        let may_admit_diverged =
+            !text.is_empty() && !self.0.shared.with(|server| server.diverged_standbys_shut_out.initialized());
         if may_admit_diverged && !self.heartbeat_row("SELECT pg_catalog.pg_is_in_recovery()").await?.boolean(0) {
             self.try_shut_out_diverged_standbys().await?;
         }
         {
             let config_lock = self.lock_config().await?;
             self.record_aliases(&names.names);
-            let before = self.shared().sync_names.replace(names);
+            let before = self.0.conf.with(|conf| conf.sync_names.replace(names));
             if !manages_sync_names(&self.config()) {
                 return Ok(());
             }
             if let Err(error) = self.apply_locked(&config_lock).await {
                 // The file may have the dropped value, and the next write would then change it unannounced.
-                let mut shared = self.shared();
-                shared.sync_names = before;
-                shared.doubt_conf();
+                self.0.conf.with(|conf| {
+                    conf.sync_names = before;
+                    conf.doubt();
+                });
                 return Err(error);
             }
         }
@@ -104,13 +111,13 @@ impl Postgres {
     /// Writing an empty value after a restart would turn synchronous replication off while `/sync` still names a
     /// standby, which could then be promoted without acknowledged commits.
     pub(crate) async fn sync_names(&self) -> Result<String, PgError> {
-        let decided = self.shared().sync_names.clone();
+        let decided = self.0.conf.with(|conf| conf.sync_names.clone());
         if let Some(names) = decided {
             return Ok(names.text(self.major()));
         }
         // The file may have been edited or removed since.
-        if let Some(written) = self.shared().parameters.get(SYNC_NAMES) {
-            return Ok(written.clone());
+        if let Some(written) = self.0.conf.with(|conf| conf.parameters.get(SYNC_NAMES).cloned()) {
+            return Ok(written);
         }
         let written = self.files(|config| files::written_value(config, SYNC_NAMES)).await?;
         Ok(written.unwrap_or_default())
@@ -121,17 +128,19 @@ impl Postgres {
         if !manages_sync_names(&self.config()) {
             return PendingNames::Nothing;
         }
-        let mut written =
-            self.shared().parameters.get(SYNC_NAMES).map(|text| SyncNames::parse(text)).unwrap_or_default();
+        let mut written = self
+            .0
+            .conf
+            .with(|conf| conf.parameters.get(SYNC_NAMES).map(|text| SyncNames::parse(text)).unwrap_or_default());
         self.resolve_aliases(&mut written);
-        let is_pending = self.shared().conf_is_unknown || written != live.synchronous.names;
+        let is_pending = self.0.conf.with(|conf| conf.is_unknown) || written != live.synchronous.names;
         if is_pending { PendingNames::NotReloaded } else { PendingNames::Nothing }
     }
 
     /// Remembers which members the names of replication connections and in `synchronous_standby_names` stand for, and
     /// under which name this server leads.
     pub fn record_members(&self, cluster: &Cluster, ttl: Duration) {
-        self.shared().sender_names.record(cluster, ttl, mono());
+        self.0.sender_names.with(|names| names.record(cluster, ttl, mono()));
         self.record_leader_name(cluster);
         self.record_member_hosts(cluster);
         self.record_published_slots(cluster);
@@ -140,20 +149,21 @@ impl Postgres {
 
     fn record_aliases<'a>(&self, names: impl IntoIterator<Item = &'a MemberName>) {
         for name in names.into_iter().filter(|name| name.application_name() != name.as_str()) {
-            let mut shared = self.shared();
-            if shared.aliases.insert(name.alias(), name.clone()).is_none() {
+            if self.0.aliases.with(|aliases| aliases.0.insert(name.alias(), name.clone())).is_none() {
                 // A slot in `synchronized_standby_slots` is named after the member, not after its alias.
-                shared.schedule.run_within(Duration::ZERO);
+                self.converge_within(Duration::ZERO);
             }
         }
     }
 
     /// The core compares these names with the members' own.
     pub(crate) fn resolve_aliases(&self, names: &mut SyncNames) {
-        let aliases = &self.shared().aliases;
-        if !aliases.is_empty() {
-            names.names = names.names.iter().map(|name| aliases.get(name.as_str()).unwrap_or(name).clone()).collect();
-        }
+        self.0.aliases.with(|Aliases(aliases)| {
+            if !aliases.is_empty() {
+                names.names =
+                    names.names.iter().map(|name| aliases.get(name.as_str()).unwrap_or(name).clone()).collect();
+            }
+        });
     }
 
     pub(crate) fn watch_senders(&self, live: &Live) {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use tamada_model::{PgMajor, PostgresConfig, bin_dir};
 
@@ -53,6 +53,7 @@ struct Selected {
     /// Always known in a running agent.
     major: Option<PgMajor>,
     validator: Arc<Validator>,
+    rewind_works: Arc<OnceLock<bool>>,
 }
 
 impl Tools {
@@ -113,6 +114,11 @@ impl Tools {
 
     pub fn validator(&self) -> Arc<Validator> {
         Arc::clone(&self.selected().validator)
+    }
+
+    /// Whether `pg_rewind --help` succeeds, once that is known.
+    pub fn rewind_works(&self) -> Arc<OnceLock<bool>> {
+        Arc::clone(&self.selected().rewind_works)
     }
 
     fn selected(&self) -> MutexGuard<'_, Selected> {

@@ -9,6 +9,7 @@ use tamada_model::{PendingConfiguration, PostgresConfig, Role};
 use tamada_pg_client::hba::members;
 
 use super::files;
+use super::last_good::LastGood;
 use super::parameters::{Parameters, role_class};
 use super::pending::Step;
 use crate::Postgres;
@@ -59,34 +60,46 @@ impl Postgres {
         role: Role,
     ) -> Vec<(AccessFile, String)> {
         let hosts = self.member_hosts(config);
-        let mut shared = self.shared();
-        let (mut wanted, mut problems) = (Vec::new(), PendingConfiguration::new());
-        for file in AccessFile::ALL.into_iter().filter(|file| !parameters.contains_key(file.parameter())) {
-            let Some(entries) = file.entries(config, role) else {
-                // The operator edits this file from now on.
-                shared.last_good.record.access.remove(&file);
-                continue;
-            };
-            let text = match file {
-                AccessFile::Hba => files::access_file_text(&members::expand_all(entries, &hosts)),
-                AccessFile::Ident => files::access_file_text(entries),
-            };
-            let rejection = malformed(file, entries).or_else(|| shared.last_good.block_reason(file, &text));
-            let Some(rejection) = rejection else {
-                wanted.push((file, text));
-                continue;
-            };
-            let kept = shared.last_good.access(file).cloned();
-            let outcome =
-                if kept.is_some() { "keeping the previous rules" } else { "there are no previous rules to keep" };
-            problems.insert(file.name().to_owned(), format!("{} is not applied: {rejection}; {outcome}", file.name()));
-            // An empty list, or one that PostgreSQL would misread, leaves the file as initdb or the clone made it.
-            let is_writable = !entries.is_empty() && !text.contains('\0');
-            wanted.extend(kept.or(is_writable.then_some(text)).map(|text| (file, text)));
-        }
-        shared.pending.report(Step::Access, problems);
-        wanted
+        self.0.conf.with(|conf| {
+            let (wanted, problems) = texts(config, parameters, role, &hosts, &mut conf.last_good);
+            conf.pending.report(Step::Access, problems);
+            wanted
+        })
     }
+}
+
+/// Also returns why a list is not applied.
+fn texts(
+    config: &PostgresConfig,
+    parameters: &Parameters,
+    role: Role,
+    hosts: &members::Hosts,
+    last_good: &mut LastGood,
+) -> (Vec<(AccessFile, String)>, PendingConfiguration) {
+    let (mut wanted, mut problems) = (Vec::new(), PendingConfiguration::new());
+    for file in AccessFile::ALL.into_iter().filter(|file| !parameters.contains_key(file.parameter())) {
+        let Some(entries) = file.entries(config, role) else {
+            // The operator edits this file from now on.
+            last_good.record.access.remove(&file);
+            continue;
+        };
+        let text = match file {
+            AccessFile::Hba => files::access_file_text(&members::expand_all(entries, hosts)),
+            AccessFile::Ident => files::access_file_text(entries),
+        };
+        let rejection = malformed(file, entries).or_else(|| last_good.block_reason(file, &text));
+        let Some(rejection) = rejection else {
+            wanted.push((file, text));
+            continue;
+        };
+        let kept = last_good.access(file).cloned();
+        let outcome = if kept.is_some() { "keeping the previous rules" } else { "there are no previous rules to keep" };
+        problems.insert(file.name().to_owned(), format!("{} is not applied: {rejection}; {outcome}", file.name()));
+        // An empty list, or one that PostgreSQL would misread, leaves the file as initdb or the clone made it.
+        let is_writable = !entries.is_empty() && !text.contains('\0');
+        wanted.extend(kept.or(is_writable.then_some(text)).map(|text| (file, text)));
+    }
+    (wanted, problems)
 }
 
 /// An entry may have several lines, as in Patroni. It is not quoted: it may hold an LDAP or RADIUS secret.

@@ -42,6 +42,16 @@ impl Schedule {
         }
     }
 
+    /// Whether a round is needed, and none is running. The fingerprint then counts as handled.
+    fn starts_round(&mut self, fingerprint: (u64, i32, &'static str)) -> bool {
+        let is_needed = self.fingerprint != Some(fingerprint) || self.due.is_some_and(Deadline::has_passed);
+        let starts = is_needed && self.rounds_running.load(Ordering::Relaxed) == 0;
+        if starts {
+            self.fingerprint = Some(fingerprint);
+        }
+        starts
+    }
+
     pub fn watch(&mut self, files: impl IntoIterator<Item = PathBuf>) {
         self.watched = files.into_iter().collect();
     }
@@ -68,62 +78,61 @@ impl Postgres {
         let changes_sync_names = manages_sync_names(&self.config()) != manages_sync_names(&config);
         self.replace_config(config);
         let in_progress = changes_sync_names.then(|| InProgress::begin(&self.0.sync_names_writers));
-        let round = InProgress::begin(&self.shared().schedule.rounds_running);
+        let round = self.0.conf.with(|conf| InProgress::begin(&conf.schedule.rounds_running));
         let postgres = self.clone();
         async move {
             let _round = round;
             if force {
                 postgres.validator().forget_rejections();
-                postgres.shared().last_good.unblock();
+                postgres.0.conf.with(|conf| conf.last_good.unblock());
             }
-            if postgres.shared().custom_bootstrap.is_some() {
+            if postgres.custom_start().is_some() {
                 tracing::info!("Skipping PostgreSQL configuration update while in custom bootstrap.");
             } else if postgres.postmaster().is_some() && postgres.role() != Role::Uninitialized {
-                postgres.shared().reload.request(force);
+                postgres.0.conf.with(|conf| conf.reload.request(force));
                 return postgres.converge(in_progress).await;
             }
-            postgres.shared().schedule.run_within(Duration::ZERO);
+            postgres.converge_within(Duration::ZERO);
             postgres.converge_pgbackrest().await;
         }
     }
 
     /// In pause a changed configuration is still applied, as by Patroni, but files edited by hand are left alone.
     pub fn set_paused(&self, paused: bool) {
-        let mut shared = self.shared();
-        shared.reload.paused = paused;
-        shared.schedule.run_within(Duration::ZERO);
+        self.0.conf.with(|conf| conf.reload.paused = paused);
+        self.converge_within(Duration::ZERO);
+    }
+
+    /// Makes an HA cycle start a round after at most this time.
+    pub(crate) fn converge_within(&self, time: Duration) {
+        self.0.conf.with(|conf| conf.schedule.run_within(time));
     }
 
     /// Called in every HA cycle with the [`fingerprint`] of the watched files. Never waits for the round it starts.
     pub(crate) fn converge_if_needed(&self, files: u64) {
         let Some(pid) = self.0.postmaster.borrow().as_ref().map(|postmaster| postmaster.pid) else { return };
-        let mut shared = self.shared();
+        let role = self.role();
         // A job writes the files itself. A server must not be reloaded before its promotion is complete.
-        let is_in_transition = self.is_busy() || matches!(shared.role, Role::Promoted | Role::Uninitialized);
-        if is_in_transition || shared.custom_bootstrap.is_some() {
+        let is_in_transition = self.is_busy() || matches!(role, Role::Promoted | Role::Uninitialized);
+        if is_in_transition || self.custom_start().is_some() {
             return;
         }
-        let fingerprint = Some((files, pid, role_class(shared.role)));
-        let schedule = &mut shared.schedule;
-        let is_needed = schedule.fingerprint != fingerprint || schedule.due.is_some_and(Deadline::has_passed);
-        if is_needed && schedule.rounds_running.load(Ordering::Relaxed) == 0 {
-            schedule.fingerprint = fingerprint;
-            drop(shared);
+        if self.0.conf.with(|conf| conf.schedule.starts_round((files, pid, role_class(role)))) {
             self.converge_in_background();
         }
     }
 
     /// Starts a round now if an HA cycle could, and otherwise leaves it to the next cycle.
     pub(crate) fn converge_soon(&self) {
-        self.shared().schedule.run_within(Duration::ZERO);
-        let last = self.shared().schedule.fingerprint;
+        self.converge_within(Duration::ZERO);
+        let last = self.0.conf.with(|conf| conf.schedule.fingerprint);
         if let Some((files, ..)) = last {
             self.converge_if_needed(files);
         }
     }
 
     pub(crate) fn converge_in_background(&self) {
-        let round = InProgress::begin(&self.shared().schedule.rounds_running);
+        let round = self.0.conf.with(|conf| InProgress::begin(&conf.schedule.rounds_running));
         let postgres = self.clone();
         tokio::spawn(async move {
             postgres.converge(None).await;
@@ -133,15 +142,15 @@ impl Postgres {
 
     /// One round. `changing_sync_names` ends with the write, so that the verification does not hold up the HA cycle.
     pub(crate) async fn converge(&self, changing_sync_names: Option<InProgress>) {
-        self.shared().schedule.due = Some(Deadline::after(FULL_CHECK));
-        if self.shared().adopted_unfinished_bootstrap {
+        self.0.conf.with(|conf| conf.schedule.due = Some(Deadline::after(FULL_CHECK)));
+        if self.0.lifecycle.with(|lifecycle| lifecycle.adopted_unfinished_bootstrap) {
             return;
         }
         // New values are checked before the lock is taken: a change of the synchronous standbys must not wait for that.
         drop(self.valid_parameters(&self.config(), self.role()).await);
         if let Err(error) = self.apply().await {
             tracing::debug!("the configuration is not applied yet: {}", error.with_causes());
-            self.shared().schedule.run_within(RETRY);
+            self.converge_within(RETRY);
         }
         drop(changing_sync_names);
         self.converge_pgbackrest().await;
@@ -150,9 +159,9 @@ impl Postgres {
 
     async fn converge_pgbackrest(&self) {
         let problem = self.write_pgbackrest_config().await.err().map(|error| {
-            self.shared().schedule.run_within(SLOW_RETRY);
+            self.converge_within(SLOW_RETRY);
             ("pgbackrest.conf".to_owned(), format!("cannot write pgBackRest's configuration: {}", error.with_causes()))
         });
-        self.shared().pending.report(Step::PgBackRest, problem.into_iter().collect());
+        self.0.conf.with(|conf| conf.pending.report(Step::PgBackRest, problem.into_iter().collect()));
     }
 }

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::panic::RefUnwindSafe;
 use std::path::Path;
 
 use serde_json::{Value, json};
@@ -84,39 +85,41 @@ impl LastGood {
 impl Postgres {
     /// Reads what an earlier agent left in the data directory. Does nothing after the first success.
     pub(crate) async fn load_last_good(&self) -> Result<(), PgError> {
-        if self.shared().last_good.is_loaded {
+        if self.0.conf.with(|conf| conf.last_good.is_loaded) {
             return Ok(());
         }
         let (own, record) = self.files_quick(|config| Ok((files::read_agent_conf(config)?, read(config)))).await?;
-        let mut shared = self.shared();
-        if !std::mem::replace(&mut shared.last_good.is_loaded, true) {
-            shared.parameters = own.map(|own| own.parameters).unwrap_or_default();
-            shared.last_good.record = record.unwrap_or_else(|access| Record { access, ..Record::default() });
-        }
+        self.0.conf.with(|conf| {
+            if !std::mem::replace(&mut conf.last_good.is_loaded, true) {
+                conf.parameters = own.map(|own| own.parameters).unwrap_or_default();
+                conf.last_good.record = record.unwrap_or_else(|access| Record { access, ..Record::default() });
+            }
+        });
         Ok(())
     }
 
     /// Before the agent first replaces an access file that the server has run with, that file is the last good one.
     pub(crate) async fn remember_unmanaged_access(&self, config: &PostgresConfig, role: Role) {
         for file in AccessFile::ALL.into_iter().filter(|file| file.entries(config, role).is_some()) {
-            if self.shared().last_good.access(file).is_some() {
+            if self.0.conf.with(|conf| conf.last_good.access(file).is_some()) {
                 continue;
             }
             if let Ok(Some(text)) = self.files_quick(move |config| Ok(fs::read_to_string(file.path(config)).ok())).await
             {
                 let text = crate::roles::access::text_with(None, file, &text);
-                self.shared().last_good.record.access.entry(file).or_insert(text);
+                self.0.conf.with(|conf| {
+                    conf.last_good.record.access.entry(file).or_insert(text);
+                });
             }
         }
     }
 
     /// Changes the record. A record that cannot be saved still serves this agent.
-    pub(crate) async fn update_last_good(&self, change: impl FnOnce(&mut Record)) {
-        let record = {
-            let record = &mut self.shared().last_good.record;
-            change(record);
-            record.clone()
-        };
+    pub(crate) async fn update_last_good(&self, change: impl FnOnce(&mut Record) + RefUnwindSafe) {
+        let record = self.0.conf.with(|conf| {
+            change(&mut conf.last_good.record);
+            conf.last_good.record.clone()
+        });
         let saved = self.files_quick(move |config| {
             files::write(config, &config.data_dir.join(FILE), &text(config.name.as_str(), &record))
         });

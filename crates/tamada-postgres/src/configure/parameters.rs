@@ -41,9 +41,10 @@ impl Postgres {
         if self.needs_feedback().await {
             parameters.insert(FEEDBACK.to_owned(), "on".to_owned());
         }
-        let mut shared = self.shared();
-        problems.extend(shared.last_good.replace_blocked(&mut parameters));
-        shared.pending.report(Step::Parameters, problems);
+        self.0.conf.with(|conf| {
+            problems.extend(conf.last_good.replace_blocked(&mut parameters));
+            conf.pending.report(Step::Parameters, problems);
+        });
         Ok(parameters)
     }
 
@@ -82,14 +83,13 @@ impl Postgres {
     /// A list that is already in the file stays: a library that is absent during a package upgrade must not be dropped.
     async fn drop_missing_libraries(&self, parameters: &mut Parameters) -> PendingConfiguration {
         let mut problems = self.missing_libraries(parameters).await;
-        let mut shared = self.shared();
         for (name, problem) in &mut problems {
             *problem = format!("library \"{problem}\" in {name} is not installed on this host");
-            if shared.parameters.get(name) != parameters.get(name) {
+            if self.0.conf.with(|conf| conf.parameters.get(name) != parameters.get(name)) {
                 parameters.remove(name);
                 problem.push_str(", so the value is not applied");
             }
-            shared.schedule.run_within(SLOW_RETRY);
+            self.converge_within(SLOW_RETRY);
         }
         problems
     }
@@ -97,7 +97,7 @@ impl Postgres {
     /// A refused value must not reset the parameter to its default.
     async fn keep_previous_values(&self, parameters: &mut Parameters, problems: &mut PendingConfiguration) {
         let was_refused = |name: &String| problems.contains_key(name) && !parameters.contains_key(name);
-        let mut previous: Parameters = self.shared().parameters.clone();
+        let mut previous: Parameters = self.0.conf.with(|conf| conf.parameters.clone());
         previous.retain(|name, _| was_refused(name));
         // An older release may have written the refused value itself.
         self.validator().remove_invalid(self.tools(), &mut previous).await;
@@ -114,7 +114,7 @@ impl Postgres {
     /// Whether logical slots need `hot_standby_feedback`. A restarted agent keeps the value that is in the file:
     /// catalog rows that the primary vacuums while feedback is off are gone for good.
     pub(crate) async fn needs_feedback(&self) -> bool {
-        if let Some(decided) = self.shared().feedback {
+        if let Some(decided) = self.0.conf.with(|conf| conf.feedback) {
             return decided;
         }
         let written = self.files(|config| files::written_value(config, FEEDBACK)).await;

@@ -13,7 +13,8 @@ use super::files;
 use super::parameters::{Parameters, SYNC_NAMES};
 use super::pending::Step;
 use crate::callbacks::Callback;
-use crate::supervisor::{ConfigLock, InProgress, SharedState, conf_path};
+use crate::state::ConfState;
+use crate::supervisor::{ConfigLock, InProgress, conf_path};
 use crate::{PgError, Postgres};
 
 pub(crate) const CONF: &str = "postgresql.conf";
@@ -63,14 +64,6 @@ impl ReloadState {
     }
 }
 
-impl SharedState {
-    /// `postgresql.conf` may differ from what the agent wants, until it has been written again.
-    pub(crate) fn doubt_conf(&mut self) {
-        self.conf_is_unknown = true;
-        self.reload.written.remove(CONF);
-    }
-}
-
 impl Postgres {
     pub(crate) async fn apply(&self) -> Result<(), PgError> {
         self.apply_locked(&self.lock_config().await?).await
@@ -83,11 +76,11 @@ impl Postgres {
     pub(crate) async fn apply_locked(&self, config_lock: &ConfigLock) -> Result<(), PgError> {
         let role = self.role();
         // Read before the configuration: a request that arrives later may bring another one.
-        let requested = self.shared().reload.requested;
+        let requested = self.0.conf.with(|conf| conf.reload.requested);
         let config = self.config();
         let written = self.write_files(config_lock, &config, role).await;
         let files = self.files_quick(|config| Ok(fingerprint(&files::loaded_by_server(config)))).await?;
-        let reloads = self.shared().reload.should_reload(files);
+        let reloads = self.0.conf.with(|conf| conf.reload.should_reload(files));
         if reloads {
             tracing::info!("Reloading PostgreSQL configuration.");
             self.signal_reload().await?;
@@ -98,7 +91,7 @@ impl Postgres {
         } else if requested && is_complete {
             tracing::info!("No PostgreSQL configuration items changed, nothing to reload.");
         }
-        self.shared().reload.requested &= !(requested && is_complete);
+        self.0.conf.with(|conf| conf.reload.requested &= !(requested && is_complete));
         Ok(())
     }
 
@@ -114,7 +107,7 @@ impl Postgres {
     ) -> Result<bool, PgError> {
         let wanted = self.wanted_parameters(config, role).await?;
         // A custom bootstrap runs with makeshift rules that must never come back.
-        if self.shared().custom_bootstrap.is_none() {
+        if self.custom_start().is_none() {
             self.remember_unmanaged_access(config, role).await;
         }
         let access = self.wanted_access(config, &wanted, role);
@@ -127,18 +120,17 @@ impl Postgres {
                     .insert(file.to_owned(), format!("{file} is not up to date, will retry: {}", error.with_causes()));
             }
         };
-        let conf = self.write_conf(config_lock, config, wanted).await;
-        record_failure(CONF, &conf);
+        let written = self.write_conf(config_lock, config, wanted).await;
+        record_failure(CONF, &written);
         for (file, text) in access {
             record_failure(file.name(), &self.write_access(config_lock, file, text).await);
         }
         let is_complete = failed.is_empty();
-        let mut shared = self.shared();
         if !is_complete {
-            shared.schedule.run_within(RETRY);
+            self.converge_within(RETRY);
         }
-        shared.pending.report(Step::Write, failed);
-        conf.map(|()| is_complete)
+        self.0.conf.with(|conf| conf.pending.report(Step::Write, failed));
+        written.map(|()| is_complete)
     }
 
     /// The writing thread holds the configuration lock until it ends, even after a timeout, and a failed write is
@@ -155,10 +147,10 @@ impl Postgres {
     ) -> Result<(), PgError> {
         let recovery = self.recovery_to_write().await?;
         let text = files::render(config, &wanted, &recovery);
-        if !self.shared().reload.should_write(CONF, &text) {
+        if !self.0.conf.with(|conf| conf.reload.should_write(CONF, &text)) {
             return Ok(());
         }
-        let changes_sync_names = self.shared().parameters.get(SYNC_NAMES) != wanted.get(SYNC_NAMES);
+        let changes_sync_names = self.0.conf.with(|conf| conf.parameters.get(SYNC_NAMES) != wanted.get(SYNC_NAMES));
         let in_progress = changes_sync_names.then(|| InProgress::begin(&self.0.sync_names_writers));
         let (written, config_lock) = (wanted.clone(), ConfigLock::clone(config_lock));
         let done = self.files_quick(move |config| {
@@ -166,20 +158,18 @@ impl Postgres {
             let changed = files::write_conf(config, &written, &recovery)?;
             files::clean_auto_conf(config).map(|()| changed)
         });
-        let done = done.await;
-        let mut shared = self.shared();
-        if done.is_err() {
-            shared.doubt_conf();
-        }
-        shared.reload.record_write(CONF, text, done?);
-        self.log_changes(&shared.parameters, &wanted);
-        shared.record_written(wanted);
+        let changed = done.await.inspect_err(|_| self.0.conf.with(ConfState::doubt))?;
+        let before = self.0.conf.with(|conf| {
+            conf.reload.record_write(CONF, text, changed);
+            conf.record_written(wanted.clone())
+        });
+        self.log_changes(&before, &wanted);
         Ok(())
     }
 
     /// The recovery parameters of a standby stay as they are until the agent has chosen its upstream.
     pub(crate) async fn recovery_to_write(&self) -> Result<Parameters, PgError> {
-        let chosen = self.shared().recovery.clone();
+        let chosen = self.0.conf.with(|conf| conf.recovery.clone());
         if !chosen.is_empty() {
             return Ok(chosen);
         }
@@ -195,17 +185,17 @@ impl Postgres {
     }
 
     async fn write_access(&self, config_lock: &ConfigLock, file: AccessFile, text: String) -> Result<(), PgError> {
-        if !self.shared().reload.should_write(file.name(), &text) {
+        if !self.0.conf.with(|conf| conf.reload.should_write(file.name(), &text)) {
             return Ok(());
         }
-        let written = crate::roles::access::text_with(self.shared().restored_access.as_ref(), file, &text);
+        let written = crate::roles::access::text_with(self.0.restored_access.get().as_ref(), file, &text);
         let config_lock = ConfigLock::clone(config_lock);
         let changed = self.files_quick(move |config| {
             let _held_until_written = config_lock;
             files::write_changed(config, &file.path(config), &written)
         });
         let changed = changed.await?;
-        self.shared().reload.record_write(file.name(), text, changed);
+        self.0.conf.with(|conf| conf.reload.record_write(file.name(), text, changed));
         Ok(())
     }
 
@@ -228,9 +218,8 @@ impl Postgres {
             .ok_or_else(not_running)?
             .signal(Signal::HUP)
             .map_err(PgError::file("reloading the server in", &path))?;
-        let mut shared = self.shared();
-        (shared.reload.loaded, shared.reload.reload_needed) = (files, false);
-        shared.recovery_cache = Default::default();
+        self.0.conf.with(|conf| (conf.reload.loaded, conf.reload.reload_needed) = (files, false));
+        self.0.shared.with(|server| server.recovery_cache = Default::default());
         Ok(())
     }
 }

@@ -79,6 +79,13 @@ impl SourceName {
         if is_plain { config.name.clone() } else { qualified(config) }
     }
 
+    /// Whether a check is due. It then counts as running.
+    fn begins_check(&mut self) -> bool {
+        let is_due = !self.is_checking && self.checked_at.is_none_or(|at| mono().since(at) >= CHECK_INTERVAL);
+        self.is_checking |= is_due;
+        is_due
+    }
+
     /// Records the result of a check. True for the first of consecutive failures.
     fn starts_failing(&mut self, host: &str, port: u16, has_failed: bool) -> bool {
         let server = (host.to_owned(), port);
@@ -111,17 +118,16 @@ impl Postgres {
     /// Asks the source in the background if that is due. The name stays as it is while no server answers.
     pub(crate) fn check_name_at(&self, source: &RemoteMember) {
         let Some((hosts, port)) = address(source) else { return };
-        let state = &mut self.shared().source_name;
-        if state.is_checking || state.checked_at.is_some_and(|at| mono().since(at) < CHECK_INTERVAL) {
+        if !self.0.source_name.with(SourceName::begins_check) {
             return;
         }
-        state.is_checking = true;
         let (postgres, slot) = (self.clone(), source.primary_slot_name.clone());
         tokio::spawn(async move {
             let mut listing = None;
             for host in hosts.split(',').map(str::trim) {
                 let answer = postgres.listing(host, port, slot.as_deref()).await;
-                let is_new = postgres.shared().source_name.starts_failing(host, port, answer.is_err());
+                let has_failed = answer.is_err();
+                let is_new = postgres.0.source_name.with(|name| name.starts_failing(host, port, has_failed));
                 match answer {
                     Ok(found) => listing = listing.max(Some(found)),
                     Err(error) if is_new => tracing::warn!(
@@ -138,17 +144,22 @@ impl Postgres {
 
     fn record_listing(&self, listing: Option<Listing>, source: (String, u16)) {
         let config = self.config();
-        let state = &mut self.shared().source_name;
-        (state.is_checking, state.checked_at) = (false, Some(mono()));
-        let Some(listing) = listing else { return };
-        let plain_for = state.wants_plain(listing, &source, mono()).then_some(source);
-        let (name, qualified) = (config.name.application_name(), qualified(&config));
-        match (&plain_for, plain_for != state.plain_for) {
-            (Some(_), true) => tracing::info!("the source names {name} in synchronous_standby_names: using that name"),
-            (None, true) => tracing::info!("using the application_name {} at the source", qualified.application_name()),
-            (_, false) => {}
-        }
-        state.plain_for = plain_for;
+        self.0.source_name.with(|state| {
+            (state.is_checking, state.checked_at) = (false, Some(mono()));
+            let Some(listing) = listing else { return };
+            let plain_for = state.wants_plain(listing, &source, mono()).then_some(source);
+            let (name, qualified) = (config.name.application_name(), qualified(&config));
+            match (&plain_for, plain_for != state.plain_for) {
+                (Some(_), true) => {
+                    tracing::info!("the source names {name} in synchronous_standby_names: using that name")
+                }
+                (None, true) => {
+                    tracing::info!("using the application_name {} at the source", qualified.application_name())
+                }
+                (_, false) => {}
+            }
+            state.plain_for = plain_for;
+        });
     }
 
     async fn listing(&self, host: &str, port: u16, own_slot: Option<&str>) -> Result<Listing, PgError> {
@@ -160,14 +171,14 @@ impl Postgres {
         if !lists(&config.name) || lists(&qualified(&config)) {
             return Ok(Listing::NotListed);
         }
-        let refusal = self.shared().source_name.refused_sql.clone();
+        let refusal = self.0.source_name.with(|name| name.refused_sql.clone());
         let has_refused = refusal.is_some_and(|(value, at)| value == text && mono().since(at) < REFUSAL_INTERVAL);
         let is_managed = if has_refused { None } else { self.is_in_synchronous_mode(host, port).await? };
         if let Some(is_managed) = is_managed {
             return Ok(if is_managed { Listing::ForItsMember } else { Listing::ByOperator });
         }
         if !has_refused {
-            self.shared().source_name.refused_sql = Some((text, mono()));
+            self.0.source_name.with(|name| name.refused_sql = Some((text, mono())));
         }
         let is_members = has_member_slot(&mut replication, &config.name, own_slot).await?;
         Ok(if is_members { Listing::ForItsMember } else { Listing::ByUnknown })
@@ -181,14 +192,14 @@ impl Postgres {
             .await
         {
             Ok(row) => {
-                self.shared().source_name.sql_has_failed = false;
+                self.0.source_name.with(|name| name.sql_has_failed = false);
                 let dynamic: serde_json::Value = serde_json::from_str(&row.text(0)).unwrap_or_default();
                 let mode = &dynamic["synchronous_mode"];
                 Ok(Some(boolean(mode).unwrap_or_else(|| truthy(mode))))
             }
             Err(PgError::Refused { sqlstate, .. }) if is_denial(&sqlstate) => Ok(None),
             Err(error @ PgError::ConnectionFailed { .. }) => {
-                let is_repeated = std::mem::replace(&mut self.shared().source_name.sql_has_failed, true);
+                let is_repeated = self.0.source_name.with(|name| std::mem::replace(&mut name.sql_has_failed, true));
                 if is_repeated { Ok(None) } else { Err(error) }
             }
             Err(error) => Err(error),

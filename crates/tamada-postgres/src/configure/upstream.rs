@@ -74,34 +74,37 @@ impl Postgres {
     /// is kept.
     pub(crate) fn wanted_recovery(&self, upstream: &Upstream) -> Recovery {
         let (config, major) = (self.config(), self.major());
-        let mut wanted = recovery::for_standby(&config, upstream, &self.shared().source_name, major);
+        let mut wanted = self.0.source_name.with(|name| recovery::for_standby(&config, upstream, name, major));
         let is_valid = |name: &str, value: &str| match name {
             DELAY => units::integer(value, Some("ms")).is_some_and(|ms| (0..=i64::from(i32::MAX)).contains(&ms)),
             _ => !value.contains('\0'),
         };
-        if let Some(command) = self.shared().kept_restore_command.clone() {
+        if let Some(command) = self.0.conf.with(|conf| conf.kept_restore_command.clone()) {
             wanted.parameters.entry("restore_command".into()).or_insert(command);
         }
         if let Some(command) = wanted.parameters.get_mut("restore_command") {
             *command = self.without_foreign_histories(command);
         }
-        let mut shared = self.shared();
         // The command does nothing without an upstream, but PostgreSQL 13 would need a restart to remove it.
         let is_needed = matches!(upstream, Upstream::Member(_)) || major < PgMajor::of(14);
         if let Some(command) = missing_wal::implied_restore_command(&config).filter(|_| is_needed) {
             wanted.parameters.entry("restore_command".into()).or_insert(command);
         }
-        let mut problems = BTreeMap::new();
-        wanted.parameters.retain(|name, value| {
-            if is_valid(name, value) {
-                return true;
-            }
-            problems
-                .insert(name.clone(), format!("recovery parameter {name} has an invalid value, which is not applied"));
-            let previous = shared.recovery.get(name).filter(|previous| is_valid(name, previous));
-            previous.inspect(|previous| value.clone_from(previous)).is_some()
+        self.0.conf.with(|conf| {
+            let mut problems = BTreeMap::new();
+            wanted.parameters.retain(|name, value| {
+                if is_valid(name, value) {
+                    return true;
+                }
+                problems.insert(
+                    name.clone(),
+                    format!("recovery parameter {name} has an invalid value, which is not applied"),
+                );
+                let previous = conf.recovery.get(name).filter(|previous| is_valid(name, previous));
+                previous.inspect(|previous| value.clone_from(previous)).is_some()
+            });
+            conf.pending.report(Step::Recovery, problems);
         });
-        shared.pending.report(Step::Recovery, problems);
         self.suspend_hung_commands(&mut wanted.parameters);
         wanted
     }
@@ -139,9 +142,11 @@ impl Postgres {
             };
         }
         let Some(active_settings) = self.active_settings(times).await else { return RecoveryMatch::Same };
-        let receiver = self.shared().receiver.clone();
+        let receiver = self.0.shared.with(|server| server.receiver.clone());
         let mut verdict = compare(&wanted.parameters, &active_settings, receiver.as_ref(), self.major());
-        if verdict == RecoveryMatch::Same && !(passwords_match && self.shared().callback_called) {
+        if verdict == RecoveryMatch::Same
+            && !(passwords_match && self.0.lifecycle.with(|lifecycle| lifecycle.callback_called))
+        {
             // One reload after adoption puts the agent's files in place.
             verdict = RecoveryMatch::Reload(current_upstream(
                 &wanted.parameters,
@@ -173,24 +178,27 @@ impl Postgres {
     /// the caller then assumes a match rather than restart on a guess.
     async fn active_settings(&self, times: Vec<Option<SystemTime>>) -> Option<ActiveSettings> {
         let key = CacheKey { files: times, postmaster: self.postmaster()?.pid };
-        {
-            let shared = self.shared();
-            if shared.recovery_cache.key.as_ref() == Some(&key) {
-                return Some(shared.recovery_cache.active_settings.clone());
-            }
+        let cached = self.0.shared.with(|server| {
+            let cache = &server.recovery_cache;
+            (cache.key.as_ref() == Some(&key)).then(|| cache.active_settings.clone())
+        });
+        if cached.is_some() {
+            return cached;
         }
         let active_settings = match self.query_active_settings().await {
             Ok(active_settings) => active_settings,
             // The server runs and refuses the agent, which must not keep it from following a new leader.
             Err(PgError::Refused { .. } | PgError::ConnectionFailed { .. }) => {
-                return as_active(self.shared().recovery.clone());
+                return as_active(self.0.conf.with(|conf| conf.recovery.clone()));
             }
             Err(error) => {
                 tracing::debug!("cannot read the current recovery parameters: {}", error.with_causes());
                 return None;
             }
         };
-        self.shared().recovery_cache = RecoveryCache { key: Some(key), active_settings: active_settings.clone() };
+        self.0.shared.with(|server| {
+            server.recovery_cache = RecoveryCache { key: Some(key), active_settings: active_settings.clone() }
+        });
         Some(active_settings)
     }
 
@@ -198,7 +206,7 @@ impl Postgres {
     /// is confirmed on a new connection.
     pub(crate) async fn query_active_settings(&self) -> Result<ActiveSettings, PgError> {
         let (shown, major) = (self.settings_in(&self.heartbeat_rows(RECOVERY_SETTINGS).await?), self.major());
-        if compare(&self.shared().recovery, &shown, None, major) == RecoveryMatch::Same {
+        if self.0.conf.with(|conf| compare(&conf.recovery, &shown, None, major)) == RecoveryMatch::Same {
             return Ok(shown);
         }
         let mut client = self.connect_locally("heartbeat", StatementTimeout::Short).await?;
@@ -241,22 +249,22 @@ impl Postgres {
     /// The same without a callback.
     pub(crate) async fn reload_with_upstream(&self, upstream: &Upstream, role: Role) -> Result<(), PgError> {
         let config_lock = self.lock_config().await?;
-        let before = self.shared().recovery.clone();
+        let before = self.0.conf.with(|conf| conf.recovery.clone());
         self.write_recovery(upstream).await?;
         if let Err(error) = self.write_files(&config_lock, &self.config(), role).await {
             // Only the HA cycle may retry this: by then that upstream may be the wrong one.
-            self.shared().recovery = before;
+            self.0.conf.with(|conf| conf.recovery = before);
             return Err(error);
         }
         self.signal_reload().await?;
-        let mut shared = self.shared();
-        shared.role = role;
-        // The receiver still shows the old upstream; the next probe shows the new one.
-        shared.receiver = None;
-        shared.standstill = Default::default();
-        shared.slot_copies.proofs.discard_proofs();
+        self.0.shared.with(|server| {
+            // The receiver still shows the old upstream; the next probe shows the new one.
+            server.receiver = None;
+            server.slot_copies.proofs.discard_proofs();
+        });
+        self.forget_standstill();
         // The agent's files are in place from now on, whether or not a callback is configured.
-        shared.callback_called = true;
+        self.0.lifecycle.with(|lifecycle| (lifecycle.role, lifecycle.callback_called) = (role, true));
         Ok(())
     }
 }

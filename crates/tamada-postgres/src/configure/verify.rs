@@ -46,26 +46,28 @@ struct ServerView {
 impl Postgres {
     /// Updates `pending_restart`. Without an answer the previous findings stay, and the check is retried.
     pub(super) async fn verify(&self) {
-        let version = || (self.postmaster().map(|postmaster| postmaster.pid), self.shared().reload.generation);
+        let version =
+            || (self.postmaster().map(|postmaster| postmaster.pid), self.0.conf.with(|conf| conf.reload.generation));
         let before = version();
         if before.0.is_none() || self.state().is_starting() || self.state() == State::Stopping {
-            return self.shared().schedule.run_within(RETRY);
+            return self.converge_within(RETRY);
         }
         let config = self.config();
         match self.query_server_view(&config).await {
-            _ if version() != before => self.shared().schedule.run_within(Duration::ZERO),
+            _ if version() != before => self.converge_within(Duration::ZERO),
             Ok(view) => {
                 self.report_findings(&config, &view);
                 self.record_last_good(view).await;
             }
             // The probe and the stall checks report a server that does not answer.
-            Err(PgError::Rejecting { .. } | PgError::TimedOut(_)) => self.shared().schedule.run_within(SLOW_RETRY),
+            Err(PgError::Rejecting { .. } | PgError::TimedOut(_)) => self.converge_within(SLOW_RETRY),
             Err(error) => {
                 let reason =
                     format!("cannot check which configuration is in effect, will retry: {}", error.with_causes());
-                let mut shared = self.shared();
-                shared.pending.report(Step::Verify, [(Unverified::ITEM.to_owned(), reason)].into());
-                shared.schedule.run_within(SLOW_RETRY);
+                self.0
+                    .conf
+                    .with(|conf| conf.pending.report(Step::Verify, [(Unverified::ITEM.to_owned(), reason)].into()));
+                self.converge_within(SLOW_RETRY);
             }
         }
     }
@@ -95,32 +97,33 @@ impl Postgres {
     }
 
     fn report_findings(&self, config: &PostgresConfig, view: &ServerView) {
-        let mut shared = self.shared();
-        // After a syntax error the server lists only a part of the entries.
-        if view.entries.iter().all(|entry| !entry.name.is_empty()) {
-            let pending = view.pending_restart(&shared.parameters);
-            log_pending_restart(&shared.pending_restart, &pending, view);
-            shared.pending_restart = pending;
-        }
-        self.validator().warn(view.ignored_alter_system(&shared.parameters));
-        let problems = view.problems(&shared.parameters);
-        shared.pending.report(Step::Verify, problems);
         let included = view.entries.iter().map(|entry| PathBuf::from(&entry.file));
-        shared.schedule.watch(files::watched(config).into_iter().chain(included).collect::<BTreeSet<_>>());
+        let watched: BTreeSet<_> = files::watched(config).into_iter().chain(included).collect();
+        let warnings = self.0.conf.with(|conf| {
+            // After a syntax error the server lists only a part of the entries.
+            if view.entries.iter().all(|entry| !entry.name.is_empty()) {
+                let pending = view.pending_restart(&conf.parameters);
+                log_pending_restart(&conf.pending_restart, &pending, view);
+                conf.pending_restart = pending;
+            }
+            conf.pending.report(Step::Verify, view.problems(&conf.parameters));
+            conf.schedule.watch(watched);
+            view.ignored_alter_system(&conf.parameters)
+        });
+        self.validator().warn(warnings);
     }
 
     /// An access file that the server cannot parse is replaced at once: the server would not start with it.
     async fn record_last_good(&self, view: ServerView) {
         let (mut good, mut must_restore) = (Vec::new(), false);
         for (file, text, error) in view.access {
-            let mut shared = self.shared();
-            match error {
-                _ if shared.reload.written.get(file.name()) != Some(&text) => {}
-                Some(error) => must_restore |= shared.last_good.block_access(file, text, error),
+            self.0.conf.with(|conf| match error {
+                _ if conf.reload.written.get(file.name()) != Some(&text) => {}
+                Some(error) => must_restore |= conf.last_good.block_access(file, text, error),
                 None => good.push((file, text)),
-            }
+            });
         }
-        let ssl = self.shared().parameters.get("ssl").filter(|_| view.serves_tls).cloned();
+        let ssl = self.0.conf.with(|conf| conf.parameters.get("ssl").filter(|_| view.serves_tls).cloned());
         let update = self.update_last_good(|record| {
             record.access.extend(good);
             // TLS that a reload has turned on must not be turned off by a fallback to the last start.
@@ -128,7 +131,7 @@ impl Postgres {
         });
         update.await;
         if must_restore && self.apply().await.is_err() {
-            self.shared().schedule.run_within(RETRY);
+            self.converge_within(RETRY);
         }
     }
 }

@@ -72,9 +72,9 @@ impl RestoredCopy {
     /// every role.
     async fn fit_roles(&self) -> Result<(), PgError> {
         let access = self.own.files(|config| Ok(RestoredAccess::of(config))).await?;
-        self.own.shared().restored_access = Some(access);
+        self.own.0.restored_access.set(Some(access));
         let client = self.own.connect_for_roles().await;
-        self.own.shared().restored_access = None;
+        self.own.0.restored_access.set(None);
         roles::fit(&mut client?, &self.member.config()).await
     }
 

@@ -1,8 +1,9 @@
 //! The hosts for which the address `{members}` stands on this member.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tamada_model::{Cluster, PostgresConfig};
+use tamada_model::{Cluster, MemberName, PostgresConfig};
 use tamada_net::clock::Deadline;
 use tamada_pg_client::hba::members::{Host, Hosts, PLACEHOLDER};
 
@@ -19,19 +20,25 @@ fn is_used(config: &PostgresConfig) -> bool {
     config.pg_hba.iter().chain(config.role_pg_hba.values()).flatten().any(|entry| entry.contains(PLACEHOLDER))
 }
 
-impl Postgres {
-    /// Without a roster the DCS may have lost its data, so no member is forgotten then.
-    pub fn record_member_hosts(&self, cluster: &Cluster) {
+/// The host that each member has published.
+#[derive(Default)]
+pub(crate) struct MemberHosts(BTreeMap<MemberName, String>);
+
+impl MemberHosts {
+    /// Returns the hosts if they have changed. Without a roster the DCS may have lost its data, so no member is
+    /// forgotten then.
+    fn record(&mut self, cluster: &Cluster) -> Option<BTreeMap<MemberName, String>> {
         let mut hosts = cluster.hosts_by_member();
-        let mut shared = self.shared();
-        for (name, host) in shared.member_hosts.iter().filter(|_| cluster.roster.is_none()) {
+        for (name, host) in self.0.iter().filter(|_| cluster.roster.is_none()) {
             hosts.entry(name.clone()).or_insert_with(|| host.clone());
         }
-        if shared.member_hosts == hosts {
-            return;
-        }
-        shared.member_hosts.clone_from(&hosts);
-        drop(shared);
+        (std::mem::replace(&mut self.0, hosts) != self.0).then(|| self.0.clone())
+    }
+}
+
+impl Postgres {
+    pub(crate) fn record_member_hosts(&self, cluster: &Cluster) {
+        let Some(hosts) = self.0.member_hosts.with(|known| known.record(cluster)) else { return };
         if is_used(&self.config()) {
             for (name, host) in hosts.iter().filter(|(_, host)| Host::parse(host).is_none()) {
                 tracing::warn!("member {name} gets no pg_hba rule: {host:?} is neither an IP address nor a host name");
@@ -42,8 +49,9 @@ impl Postgres {
 
     /// This member counts before it has published its key.
     pub fn member_hosts(&self, config: &PostgresConfig) -> Hosts {
-        let shared = self.shared();
-        shared.member_hosts.values().chain([&config.connect_address.0]).filter_map(|host| Host::parse(host)).collect()
+        self.0.member_hosts.with(|known| {
+            known.0.values().chain([&config.connect_address.0]).filter_map(|host| Host::parse(host)).collect()
+        })
     }
 
     /// The source of a clone admits a new member once it has read that member's key. The copy reports any other error.

@@ -6,5 +6,6 @@ pub mod router;
 mod status;
 mod syntax;
 
+pub(crate) use member_hosts::MemberHosts;
 pub use status::{Objection, Status};
 pub use syntax::first_error;

@@ -35,14 +35,17 @@ impl Postgres {
         let hosts = self.member_hosts(&config);
         let wanted = configured.map(|entries| files::access_file_text(&members::expand_all(entries, &hosts)));
         let is_running = self.postmaster().is_some();
-        let shared = self.shared();
+        let (last_good, loaded, mut pending) = self
+            .0
+            .conf
+            .with(|conf| (conf.last_good.access(AccessFile::Hba).cloned(), conf.reload.loaded, conf.pending.all()));
         // A text becomes the last good one when a connection after the reload has found no error in it.
-        let is_verified = wanted.is_some() && shared.last_good.access(AccessFile::Hba) == wanted.as_ref();
+        let is_verified = wanted.is_some() && last_good == wanted;
         Status {
             is_running,
-            is_loaded: is_running && is_verified && text == wanted && shared.reload.loaded == files,
+            is_loaded: is_running && is_verified && text == wanted && loaded == files,
             rules: configured.map(|entries| line::rules(entries)).or_else(|| Some(line::rules(&[text?]))),
-            problem: shared.pending.all().remove(AccessFile::Hba.name()),
+            problem: pending.remove(AccessFile::Hba.name()),
         }
     }
 

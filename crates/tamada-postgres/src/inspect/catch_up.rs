@@ -13,7 +13,7 @@ use tamada_pg_client::{ClientError, ConnInfo};
 
 use super::startup_process::{self, Activity};
 use super::wal_sample::{self, SegmentPosition};
-use super::{control, history, local_wal, replication_commands};
+use super::{history, local_wal, replication_commands};
 use crate::connect::StatementTimeout;
 use crate::{PgError, Postgres};
 
@@ -95,7 +95,7 @@ impl Postgres {
     }
 
     pub(crate) fn forget_standstill(&self) {
-        self.shared().standstill = StandstillWatch::default();
+        self.0.shared.with(|data| data.standstill = StandstillWatch::default());
     }
 
     /// Call this after each start of a standby.
@@ -104,24 +104,23 @@ impl Postgres {
             PgError::StartFailed { quote, .. } => quote.clone(),
             _ => None,
         });
-        self.shared().standstill.start_error =
-            quote.filter(|quote| UNRECOVERABLE.iter().any(|text| quote.contains(text)));
+        let error = quote.filter(|quote| UNRECOVERABLE.iter().any(|text| quote.contains(text)));
+        self.0.shared.with(|data| data.standstill.start_error = error);
     }
 
     fn finding(&self) -> Option<Standstill> {
-        let postmaster = self.postmaster();
-        let watch = &self.shared().standstill;
-        match postmaster {
-            Some(postmaster) => watch.wait.as_ref().filter(|wait| wait.postmaster == postmaster.pid)?.finding.clone(),
-            None => watch.start_error.clone().map(|error| Standstill::Stuck(Stuck::CannotRecover { error })),
-        }
+        let pid = self.postmaster().map(|postmaster| postmaster.pid);
+        self.0.shared.with(|data| match pid {
+            Some(pid) => data.standstill.wait.as_ref().filter(|wait| wait.postmaster == pid)?.finding.clone(),
+            None => data.standstill.start_error.clone().map(|error| Standstill::Stuck(Stuck::CannotRecover { error })),
+        })
     }
 
     /// Watches a standby that accepts connections.
     pub(crate) fn check_catch_up(&self, standby: &Standby, now: Mono) -> Option<Stuck> {
         // A receiver shows `streaming` also for the moment before its request is refused.
         let receives = standby.receiver.as_ref().is_some_and(|receiver| receiver.timeline.is_some());
-        self.shared().standstill.wait.take_if(|wait| receives && !wait.is_stuck());
+        self.0.shared.with(|data| data.standstill.wait.take_if(|wait| receives && !wait.is_stuck()));
         let streams = standby.receiver.as_ref().is_some_and(|receiver| receiver.status == "streaming");
         let next = standby.received.max(standby.replayed).zip(standby.timeline).filter(|_| !streams || self.is_stuck());
         if let Some((since, (position, timeline))) = self.due_check(standby.replayed, now).zip(next) {
@@ -166,19 +165,26 @@ impl Postgres {
     }
 
     pub(crate) fn segment_size(&self) -> Option<u64> {
-        self.shared().control.as_ref().and_then(control::segment_size)
+        self.0.shared.with(|data| data.segment_size())
     }
 
     /// Notes the position. If a check is due, returns since when the recovery has been there.
     fn due_check(&self, position: Option<Lsn>, now: Mono) -> Option<Mono> {
         let postmaster = self.postmaster()?.pid;
-        let wait = &mut self.shared().standstill.wait;
-        wait.take_if(|wait| (wait.postmaster, wait.position) != (postmaster, position));
-        let wait =
-            wait.get_or_insert(Wait { postmaster, position, since: now, next_check: now + FIRST_CHECK, finding: None });
-        (now >= wait.next_check).then(|| {
-            wait.next_check = now + if wait.is_stuck() { RECHECK_INTERVAL } else { CHECK_INTERVAL };
-            wait.since
+        self.0.shared.with(|data| {
+            let wait = &mut data.standstill.wait;
+            wait.take_if(|wait| (wait.postmaster, wait.position) != (postmaster, position));
+            let wait = wait.get_or_insert(Wait {
+                postmaster,
+                position,
+                since: now,
+                next_check: now + FIRST_CHECK,
+                finding: None,
+            });
+            (now >= wait.next_check).then(|| {
+                wait.next_check = now + if wait.is_stuck() { RECHECK_INTERVAL } else { CHECK_INTERVAL };
+                wait.since
+            })
         })
     }
 
@@ -240,11 +246,12 @@ impl Postgres {
                 Err(error) => (Some(waiting(WalSource::Fails(error.with_causes()))), false),
             },
         };
-        let mut shared = self.shared();
-        let wait = shared.standstill.wait.as_mut().filter(|wait| wait.since == since);
-        if let Some(wait) = wait.filter(|wait| is_conclusive || !wait.is_stuck()) {
-            wait.finding = finding;
-        }
+        self.0.shared.with(|data| {
+            let wait = data.standstill.wait.as_mut().filter(|wait| wait.since == since);
+            if let Some(wait) = wait.filter(|wait| is_conclusive || !wait.is_stuck()) {
+                wait.finding = finding;
+            }
+        });
     }
 
     /// Returns `false` if no request was sent, because the upstream is not a single server.

@@ -62,7 +62,7 @@ impl Postgres {
     /// A promotion applies `parameters_primary`, but not an `archive_mode` in it, which needs a restart.
     pub async fn primary_settings(&self) -> Result<PrimarySettings, PgError> {
         let row = self.connect_locally("diagnostics", StatementTimeout::Short).await?.query_row(SETTINGS).await?;
-        let (config, role) = (self.config(), self.shared().role);
+        let (config, role) = (self.config(), self.role());
         let [now, promoted] = [role, Role::Primary].map(|role| parameters::configured(&config, role, &mut Vec::new()));
         let value = |name: &str, column| match promoted.get(name) {
             Some(value) if now.get(name) != Some(value) => value.clone(),

@@ -22,9 +22,9 @@ use crate::configure::recovery::{self, Recovery};
 use crate::configure::{auto_conf, files};
 use crate::inspect::data_dir::{self, Files};
 use crate::process::tool_run::ToolExit;
+use crate::state::CustomBootstrap;
 use crate::storage::Replaces;
 use crate::storage::staging::{Destinations, Targets};
-use crate::supervisor::CustomBootstrap;
 use crate::{PgError, Postgres, bootstrap_record};
 
 impl Postgres {
@@ -52,8 +52,8 @@ impl Postgres {
             }
             let recovers = self.files(|config| Ok(data_dir::recovery_configured(&config.data_dir))).await?;
             let parameters = recovery_conf(&self.config(), &steps, self.major()).map(|conf| conf.parameters);
-            self.shared().recovery = parameters.unwrap_or_default();
-            self.shared().custom_bootstrap = Some(start_options(&steps, recovers));
+            self.0.conf.with(|conf| conf.recovery = parameters.unwrap_or_default());
+            self.0.shared.with(|bootstrap| bootstrap.custom = Some(start_options(&steps, recovers)));
             if !recovers {
                 let (callback, state) = (Some(Callback::OnStart), State::BootstrapStarting);
                 let start = Start { role: Role::Primary, timeout: None, callback, state };
@@ -139,7 +139,7 @@ impl Postgres {
         }
         if keeps_data {
             // Without a layout, an abandoned bootstrap leaves the data where it is.
-            self.shared().copy_layout = None;
+            self.0.copy_layout.set(None);
         }
         method.result(ended?)
     }

@@ -77,7 +77,7 @@ impl Postgres {
         finish: impl FnOnce(&PostgresConfig) -> Result<(), PgError> + Send + 'static,
         handle: &JobHandle,
     ) -> Result<ToolExit, PgError> {
-        self.shared().copy_layout = None;
+        self.0.copy_layout.set(None);
         if handle.cancel.is_cancelled() {
             return Err(PgError::Cancelled);
         }
@@ -95,7 +95,7 @@ impl Postgres {
         let layout = self.begin_copy(filler, destinations.clone()).await?;
         let run = async {
             let (layout, targets) = self.make_room(layout, filler, destinations.clone()).await?;
-            self.shared().copy_layout = Some(layout.clone());
+            self.0.copy_layout.set(Some(layout.clone()));
             let started = |group| self.0.markers.record_process_group(Marker::Copy, group);
             let program = self.run_tool(label, command(&targets), &handle.cancel, started);
             let exit = tokio::select! {
@@ -148,7 +148,7 @@ impl Postgres {
     async fn end_staging(&self, mut layout: Layout) -> Result<Layout, PgError> {
         let (markers, major) = (self.0.markers.clone(), self.tools().major());
         let layout = self.files(move |_| layout.begin_writing(false, major, &markers).map(|()| layout)).await?;
-        self.shared().copy_layout = Some(layout.clone());
+        self.0.copy_layout.set(Some(layout.clone()));
         Ok(layout)
     }
 
@@ -205,7 +205,7 @@ impl Postgres {
             Ok(layout)
         });
         let layout = layout.await?;
-        self.shared().copy_layout = Some(layout.clone());
+        self.0.copy_layout.set(Some(layout.clone()));
         Ok(layout)
     }
 
@@ -249,7 +249,7 @@ impl Postgres {
     /// Removes what a failed or cancelled copy wrote. With `keep_data` nothing is removed: data that the method has not
     /// changed is usable again, and changed data waits for the next attempt.
     pub(super) async fn clean_up_copy(&self, filler: CopyMethod) -> Result<(), PgError> {
-        let Some(mut layout) = self.shared().copy_layout.take() else { return Ok(()) };
+        let Some(mut layout) = self.0.copy_layout.replace(None) else { return Ok(()) };
         let (markers, major) = (self.0.markers.clone(), self.tools().major());
         self.files(move |config| {
             if layout.has_other_data() {

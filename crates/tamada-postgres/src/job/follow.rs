@@ -33,7 +33,7 @@ impl Postgres {
             (false, false) => Some(Callback::OnStart),
         };
         if changes {
-            self.shared().pending_callback = None;
+            self.0.lifecycle.with(|lifecycle| lifecycle.pending_callback = None);
         }
         let limit = timeout.filter(|timeout| !timeout.is_zero());
         let start = Start { role, timeout: limit, callback, state: State::Starting };
@@ -48,9 +48,8 @@ impl Postgres {
     /// Whether this is a role change for `on_role_change`: from primary to standby, or between replica and standby
     /// leader. It never is before the first callback event.
     pub(crate) fn changes_role(&self, to: Role) -> bool {
-        let shared = self.shared();
-        let from = shared.role;
-        shared.callback_called
+        let (from, callback_called) = self.0.lifecycle.with(|lifecycle| (lifecycle.role, lifecycle.callback_called));
+        callback_called
             && match from {
                 Role::Primary | Role::Demoted | Role::Promoted => true,
                 Role::Replica => to == Role::StandbyLeader,
@@ -63,12 +62,12 @@ impl Postgres {
     pub(crate) async fn write_recovery(&self, upstream: &Upstream) -> Result<(), PgError> {
         let markers = self.0.markers.clone();
         let kept = self.files(move |config| auto_conf::keep_restore_command(config, &markers)).await?;
-        self.shared().kept_restore_command = kept;
+        self.0.conf.with(|conf| conf.kept_restore_command = kept);
         let wanted = self.wanted_recovery(upstream);
         let written = wanted.clone();
         self.files(move |config| files::write_recovery(config, &written)).await?;
-        self.shared().recovery = wanted.parameters;
-        self.shared().follows_archive = Some(matches!(upstream, Upstream::Remote(source) if source.host.is_none()));
+        let follows_archive = matches!(upstream, Upstream::Remote(source) if source.host.is_none());
+        self.0.conf.with(|conf| (conf.recovery, conf.follows_archive) = (wanted.parameters, Some(follows_archive)));
         Ok(())
     }
 }

@@ -29,16 +29,18 @@ impl Postgres {
             tracing::error!("post_bootstrap: {}", error.with_causes());
         }
         done?;
-        let mut shared = self.shared();
-        shared.bootstrapping = false;
-        shared.custom_bootstrap = None;
+        self.0.shared.with(|shared| {
+            shared.is_running = Default::default();
+            shared.custom = Default::default();
+            shared.stopped_recovery = Default::default();
+        });
         Ok(JobEnd::Done)
     }
 
     async fn create_users_and_run_script(&self, handle: &JobHandle) -> Result<(), PgError> {
         let config = self.config();
         let mut client = self.connect_for_roles().await?;
-        let is_restored = self.shared().custom_bootstrap.is_some();
+        let is_restored = self.custom_start().is_some();
         if is_restored {
             self.record_bootstrap_recovery(&mut client).await;
         }
@@ -75,7 +77,7 @@ impl Postgres {
             match self.connect_locally("heartbeat", StatementTimeout::Short).await {
                 Ok(_) => break,
                 Err(error) if roles::is_login_failure(&error) => {
-                    self.shared().copy_layout = None;
+                    self.0.copy_layout.set(None);
                     return Err(roles::refused_by_restored_data(&error));
                 }
                 Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
@@ -121,8 +123,8 @@ impl Postgres {
     /// Replaces the temporary rules with the real `pg_hba.conf`, and removes the recovery configuration.
     async fn finish_custom_bootstrap(&self, handle: &JobHandle) -> Result<(), PgError> {
         let logs_to_file = self.captures_recovery_log();
-        self.shared().custom_bootstrap = None;
-        self.shared().recovery.clear();
+        self.0.shared.with(|bootstrap| bootstrap.custom = None);
+        self.0.conf.with(|conf| conf.recovery.clear());
         self.warn_of_fixed_target();
         let config = self.config();
         let parameters = self.wanted_parameters(&config, Role::Primary).await?;
@@ -136,7 +138,7 @@ impl Postgres {
             files::write_access(config, &access)
         })
         .await?;
-        let is_pending = own_hba || logs_to_file || !self.shared().pending_restart.is_empty();
+        let is_pending = own_hba || logs_to_file || !self.0.conf.with(|conf| conf.pending_restart.is_empty());
         let restarts = is_pending || self.needs_restart(&parameters).await;
         self.close_restored_access().await?;
         if restarts { self.restart_without_callback(handle).await } else { self.files(bootstrap_record::close).await }

@@ -16,9 +16,9 @@ impl Postgres {
     pub(super) async fn abandon_bootstrap(&self, handle: &JobHandle) -> Outcome {
         self.stop(&immediately(None), RunCallback::No, handle).await?;
         let (markers, major) = (self.0.markers.clone(), self.tools().major());
-        let wrote_rules = self.shared().custom_bootstrap.is_some();
+        let wrote_rules = self.custom_start().is_some();
         // Without a layout the data stays: the bootstrap never began to write, has `keep_data`, or can be continued.
-        let layout = self.shared().copy_layout.take();
+        let layout = self.0.copy_layout.replace(None);
         self.files(move |config| {
             if let Some(layout) = layout.as_ref().filter(|layout| layout.has_other_data()) {
                 return layout.leave_other_data(&markers);
@@ -34,10 +34,11 @@ impl Postgres {
         })
         .await?;
         self.data_is_gone();
-        let mut shared = self.shared();
-        shared.bootstrapping = false;
-        shared.custom_bootstrap = None;
-        drop(shared);
+        self.0.shared.with(|shared| {
+            shared.is_running = Default::default();
+            shared.custom = Default::default();
+            shared.stopped_recovery = Default::default();
+        });
         Ok(JobEnd::Done)
     }
 

@@ -50,7 +50,7 @@ impl Postgres {
 
     async fn choose_backup_for(&self, leader: &UpstreamMember) -> Result<RepositoryClone, PgError> {
         let refusal = |why: &str| PgError::Misconfigured(why.to_owned());
-        if self.has_unfinished_restore().await? || self.shared().missing_wal.has_unproven_clone {
+        if self.has_unfinished_restore().await? || self.0.has_unproven_clone.get() {
             return Err(refusal("the last restore did not lead to a streaming replica"));
         }
         let layout = options(&self.config().basebackup, Program::BaseBackup(self.major()));
@@ -107,7 +107,7 @@ impl Postgres {
             fstab::check_mounted(&config.data_dir).and_then(|()| replaces.check(&config.data_dir, &markers))
         })
         .await?;
-        self.shared().missing_wal.has_unproven_clone = true;
+        self.0.has_unproven_clone.set(true);
         let control = self.control_file().await?;
         self.begin_restore().await?;
         let error = match self.restore_and_replay(&tool, &plan, prepared, handle).await {

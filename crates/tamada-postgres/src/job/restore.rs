@@ -178,7 +178,7 @@ impl Postgres {
         loop {
             self.restore(tool, plan, &placement, handle).await?;
             let (history, name) = (missing_history.clone(), history::file_name(plan.timeline));
-            self.shared().recovery.clear();
+            self.0.conf.with(|conf| conf.recovery.clear());
             let began = self.files(move |config| {
                 if let Some(text) = history {
                     tracing::info!("the archive lacks {name}, so it is written to pg_wal");
@@ -271,10 +271,11 @@ impl Postgres {
     ) -> Result<(), PgError> {
         let deadline = Deadline::after(PAUSE_TIMEOUT);
         let (timeout, callback) = (Some(PAUSE_TIMEOUT), Some(Callback::OnStart));
-        self.shared().recovery_options = recovery_options(tool, plan, &self.data_dir(), "pause");
+        let options = recovery_options(tool, plan, &self.data_dir(), "pause");
+        self.0.conf.with(|conf| conf.recovery_options = options);
         let started =
             self.start(Start { role: Role::Replica, timeout, callback, state: State::Starting }, handle).await;
-        self.shared().recovery_options.clear();
+        self.0.conf.with(|conf| conf.recovery_options.clear());
         started?;
         while !deadline.has_passed() {
             match self.is_paused_at(plan).await {

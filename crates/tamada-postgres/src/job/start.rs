@@ -26,6 +26,7 @@ use crate::process::launch::{self, Launch};
 use crate::process::orphans;
 use crate::process::pid_file::{self, PidFile, Status};
 use crate::process::postmaster::Postmaster;
+use crate::state::CustomBootstrap;
 use crate::tools::Tool;
 use crate::{PgError, Postgres, bootstrap_record, roles};
 
@@ -56,7 +57,7 @@ impl Postgres {
         handle: &JobHandle,
     ) -> Outcome {
         if names.is_some() {
-            self.shared().sync_names = names;
+            self.0.conf.with(|conf| conf.sync_names = names);
         }
         let limit = Some(timeout).filter(|timeout| !timeout.is_zero());
         let start =
@@ -96,23 +97,23 @@ impl Postgres {
             self.remove_partial_fork_segments().await?;
             self.put_histories_aside_for_start().await?;
             let newest = self.newest_history().await;
-            self.shared().newest_history_at_start = newest;
+            self.0.shared.with(|data| data.newest_history_at_start = newest);
         }
         let can_be_promoted = self.files(|config| Ok(data_dir::recovery_configured(&config.data_dir))).await?;
         let postmaster = self.launch(&parameters, output, deadline, handle).await?;
         if !can_be_promoted {
             // SQL cannot tell the end of crash recovery from a promotion, and a needless WAL switch counts as lag.
-            self.shared().diverged_standbys_shut_out = Arc::new(().into());
+            self.0.shared.with(|server| server.diverged_standbys_shut_out = Arc::new(().into()));
         }
         self.await_ready(&postmaster, deadline, handle).await
     }
 
     fn begin(&self, start: &Start, handle: &JobHandle) {
-        let mut shared = self.shared();
-        shared.role = start.role;
-        shared.pending_restart = PendingRestart::new();
-        shared.pending_callback = start.callback.or(shared.pending_callback);
-        drop(shared);
+        self.0.lifecycle.with(|lifecycle| {
+            lifecycle.role = start.role;
+            lifecycle.pending_callback = start.callback.or(lifecycle.pending_callback);
+        });
+        self.0.conf.with(|conf| conf.pending_restart = PendingRestart::new());
         self.enter_state(start.state, handle);
     }
 
@@ -150,25 +151,25 @@ impl Postgres {
         let _config_lock = self.lock_config().await?;
         if !role.is_primary() {
             // A standby does not use synchronous replication.
-            self.shared().sync_names = Some(SyncNames::off());
+            self.0.conf.with(|conf| conf.sync_names = Some(SyncNames::off()));
         }
         let mut parameters = self.wanted_parameters(config, role).await?;
         let wanted = parameters.clone();
         if !role.is_primary() {
             self.refresh_control(Deadline::after(MINUTE)).await;
             let major = self.major();
-            let control_data = self.shared().control.clone();
+            let control_data = self.0.shared.with(|data| data.control.clone());
             if let Some(control_data) = control_data {
                 let pending = raise_to_minimums(&mut parameters, &control_data, major);
-                self.shared().pending_restart = pending;
+                self.0.conf.with(|conf| conf.pending_restart = pending);
             }
         }
-        let custom = self.shared().custom_bootstrap;
+        let custom = self.custom_start();
         let recovery = match role.is_primary() {
-            true => self.shared().recovery.clone(),
+            true => self.0.conf.with(|conf| conf.recovery.clone()),
             false => self.recovery_to_write().await.unwrap_or_default(),
         };
-        let has_started_before = !self.shared().last_good.record.parameters.is_empty();
+        let has_started_before = !self.0.conf.with(|conf| conf.last_good.record.parameters.is_empty());
         if has_started_before && custom.is_none() {
             self.remember_unmanaged_access(config, role).await;
         }
@@ -203,12 +204,13 @@ impl Postgres {
         let loaded = loaded.await?;
         let addresses =
             crate::address::Addresses::new(config, parameters.get("unix_socket_directories").map(String::as_str));
-        let mut shared = self.shared();
-        shared.addresses = addresses;
-        shared.adopted_unfinished_bootstrap = false;
-        (shared.reload.written, shared.reload.loaded) = (texts, Some(loaded));
-        shared.launched_with = Some(wanted.clone());
-        shared.record_written(wanted);
+        self.0.addresses.set(addresses);
+        self.0.lifecycle.with(|lifecycle| lifecycle.adopted_unfinished_bootstrap = false);
+        self.0.conf.with(|conf| {
+            (conf.reload.written, conf.reload.loaded) = (texts, Some(loaded));
+            conf.launched_with = Some(wanted.clone());
+            conf.record_written(wanted);
+        });
         Ok(parameters)
     }
 
@@ -250,7 +252,7 @@ impl Postgres {
         let mut args = vec!["-D".to_owned(), data_dir.display().to_string()];
         args.push(format!("--config-file={}", self.conf_path().display()));
         args.extend(controlled::command_line(parameters));
-        args.extend(self.shared().recovery_options.iter().cloned());
+        args.extend(self.0.conf.with(|conf| conf.recovery_options.clone()));
         args.extend(self.socket_option().await);
         let program = self.tools().file_name(Tool::Postgres).to_owned();
         let stale_pid = self.files(move |config| Ok(pid_file::stale_pid(&config.data_dir, &program))).await?;
@@ -274,8 +276,13 @@ impl Postgres {
         })
     }
 
+    /// `None` outside a custom bootstrap.
+    pub(crate) fn custom_start(&self) -> Option<CustomBootstrap> {
+        self.0.shared.with(|bootstrap| bootstrap.custom)
+    }
+
     pub(super) fn captures_recovery_log(&self) -> bool {
-        self.shared().custom_bootstrap.is_some_and(|custom| custom.captures_log)
+        self.custom_start().is_some_and(|custom| custom.captures_log)
     }
 
     fn early_exit_error(&self) -> PgError {
@@ -326,7 +333,7 @@ impl Postgres {
             Ok(Started::StillStarting) => tracing::warn!("Timed out waiting for PostgreSQL to start"),
             Err(PgError::Cancelled) if self.postmaster().is_some() => {}
             Err(_) => {
-                self.shared().launched_with = None;
+                self.0.conf.with(|conf| conf.launched_with = None);
                 self.enter_state(State::StartFailed, handle);
                 self.save_backups().await;
             }
@@ -337,17 +344,16 @@ impl Postgres {
     /// Called when the server accepts connections: runs the pending callback and saves the configuration as known to
     /// work.
     pub(crate) async fn on_started(&self) {
-        let (pending, role) = {
-            let mut shared = self.shared();
-            shared.state = State::Running;
-            (shared.pending_callback.take(), shared.role)
-        };
+        let (pending, role) = self.0.lifecycle.with(|lifecycle| {
+            lifecycle.state = State::Running;
+            (lifecycle.pending_callback.take(), lifecycle.role)
+        });
         if let Some(callback) = pending {
             self.fire(callback, role);
         }
         self.remove_old_external_files();
         self.save_backups().await;
-        let launched_with = self.shared().launched_with.take();
+        let launched_with = self.0.conf.with(|conf| conf.launched_with.take());
         if let Some(parameters) = launched_with {
             self.update_last_good(|record| record.parameters = parameters).await;
         }
@@ -355,7 +361,7 @@ impl Postgres {
 
     /// Skips the temporary configuration of a custom bootstrap.
     pub(super) async fn save_backups(&self) {
-        if self.shared().custom_bootstrap.is_some() {
+        if self.custom_start().is_some() {
             return;
         }
         let saved = self.files(|config| {

@@ -51,7 +51,7 @@ impl Postgres {
         deadline: Deadline,
         handle: &JobHandle,
     ) -> Result<Started, PgError> {
-        self.shared().last_good.unblock();
+        self.0.conf.with(|conf| conf.last_good.unblock());
         let (early, log_before) = (Deadline::after(EARLY), self.log_position().await);
         let first = self.start_once(role, None, deadline, handle).await;
         // The job that follows a recovery finds the cause itself.
@@ -90,7 +90,7 @@ impl Postgres {
                 return ended;
             }
         }
-        self.shared().last_good.unblock();
+        self.0.conf.with(|conf| conf.last_good.unblock());
         if has_exited { Err(PgError::StartFailed { quote, changed }) } else { first }
     }
 
@@ -127,7 +127,7 @@ impl Postgres {
     async fn changes_since_last_start(&self, role: Role) -> Vec<Change> {
         let config = self.config();
         let Ok(wanted) = self.wanted_parameters(&config, role).await else { return Vec::new() };
-        let good = self.shared().last_good.record.clone();
+        let good = self.0.conf.with(|conf| conf.last_good.record.clone());
         let hba = self
             .wanted_access(&config, &wanted, role)
             .into_iter()
@@ -153,22 +153,24 @@ impl Postgres {
     }
 
     fn block(&self, changes: Vec<Change>, quote: Option<&str>) {
-        let last_good = &mut self.shared().last_good;
-        last_good.unblock();
         let cause = quote.unwrap_or("its log has the cause");
         let names: Vec<String> = changes.iter().map(|change| change.name().to_owned()).collect();
-        for change in changes {
-            match change {
-                Change::Parameter(name, value) => last_good.block_parameter(name, value, cause.to_owned()),
-                Change::Hba(text) => {
-                    last_good.block_access(
-                        AccessFile::Hba,
-                        text,
-                        format!("PostgreSQL does not start with it ({cause})"),
-                    );
+        self.0.conf.with(|conf| {
+            let last_good = &mut conf.last_good;
+            last_good.unblock();
+            for change in changes {
+                match change {
+                    Change::Parameter(name, value) => last_good.block_parameter(name, value, cause.to_owned()),
+                    Change::Hba(text) => {
+                        last_good.block_access(
+                            AccessFile::Hba,
+                            text,
+                            format!("PostgreSQL does not start with it ({cause})"),
+                        );
+                    }
                 }
             }
-        }
+        });
         match names.is_empty() {
             true => tracing::warn!("PostgreSQL failed to start; trying once more"),
             false => tracing::warn!("PostgreSQL failed to start; trying without the change of {}", names.join(", ")),

@@ -61,11 +61,11 @@ impl Postgres {
             // The WAL may have arrived during the shutdown. If that is unknown, `timeline` could lose confirmed commits.
             let target =
                 or_warn(self.better_target().await).map_or("latest".to_owned(), |timeline| timeline.to_string());
-            self.shared().recovery_options = vec![format!("--recovery_target_timeline={target}")];
+            self.0.conf.with(|conf| conf.recovery_options = vec![format!("--recovery_target_timeline={target}")]);
         };
         let start = Start { role: self.role(), timeout: None, callback: None, state: State::Starting };
         let started = self.stop_work_and_start(start, set_target, handle).await;
-        self.shared().recovery_options.clear();
+        self.0.conf.with(|conf| conf.recovery_options.clear());
         started.map(|_| true)
     }
 
@@ -105,13 +105,13 @@ impl Postgres {
     pub(crate) async fn may_target_skipped_timeline(&self, replayed: WalPoint, leader: &Lineage) -> bool {
         let mut later = self.timelines_after(replayed, leader.timeline()).await;
         let has_leaders_file = later.pop().is_some_and(|last| last.timeline() == leader.timeline());
-        let at_start = self.shared().newest_history_at_start;
+        let at_start = self.0.shared.with(|data| data.newest_history_at_start);
         let is_skipped = |timeline: Timeline| Some(timeline) >= at_start && leader.span(timeline).is_none();
         has_leaders_file && later.iter().map(Lineage::timeline).any(is_skipped)
     }
 
     pub(super) async fn newest_history(&self) -> Option<Timeline> {
-        let recorded = self.shared().control.as_ref()?.timeline()?;
+        let recorded = self.0.shared.with(|data| data.timeline())?;
         self.files_quick(move |config| Ok(history::newest(&config.data_dir, recorded))).await.ok()
     }
 

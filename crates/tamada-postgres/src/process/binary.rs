@@ -47,6 +47,14 @@ impl Binary {
         *self = Self { link: Some(link), is_replaced, ..Self::default() };
     }
 
+    /// If a check is due, returns the running file and the result of the last one.
+    fn begin_check(&mut self) -> Option<(Option<PathBuf>, Option<Installed>)> {
+        self.next_check.is_none_or(Deadline::has_passed).then(|| {
+            self.next_check = Some(Deadline::after(INTERVAL));
+            (self.link.clone(), self.installed)
+        })
+    }
+
     /// No restart is pending that would fail: without a working program, or with one of another major version.
     fn change(&self, running: PgVersion) -> Option<ChangedValue> {
         let new = match self.installed.filter(|installed| !installed.is_running)?.version {
@@ -65,38 +73,39 @@ impl Postgres {
     pub(crate) fn outdated_binary(&self) -> Option<(String, ChangedValue)> {
         let pid = self.postmaster()?.pid;
         // A server that has answered is past any wrapper's `exec`.
-        let running = self.shared().server_version?;
+        let running = self.0.shared.with(|server| server.version)?;
         let link = table::executable(pid);
-        let binary = &mut self.shared().binary;
-        binary.record_link(link);
-        if binary.next_check.is_none_or(Deadline::has_passed) {
-            binary.next_check = Some(Deadline::after(INTERVAL));
-            let (postgres, link, known) = (self.clone(), binary.link.clone(), binary.installed);
+        let (due, change) = self.0.shared.with(|server| {
+            let binary = &mut server.binary;
+            binary.record_link(link);
+            (binary.begin_check(), binary.change(running))
+        });
+        if let Some((link, known)) = due {
+            let postgres = self.clone();
             tokio::spawn(async move {
                 let installed = postgres.installed_program(link.as_deref().map(|link| (link, running)), known).await;
                 let is_same_server = postgres.postmaster().is_some_and(|postmaster| postmaster.pid == pid);
-                let binary = &mut postgres.shared().binary;
-                if is_same_server && binary.link == link {
-                    binary.installed = installed;
-                    binary.next_check = Some(Deadline::after(installed.map_or(RETRY_INTERVAL, |_| INTERVAL)));
-                }
+                postgres.0.shared.with(|server| {
+                    if is_same_server && server.binary.link == link {
+                        server.binary.installed = installed;
+                        server.binary.next_check =
+                            Some(Deadline::after(installed.map_or(RETRY_INTERVAL, |_| INTERVAL)));
+                    }
+                });
             });
         }
-        Some((PARAMETER.to_owned(), binary.change(running)?))
+        Some((PARAMETER.to_owned(), change?))
     }
 
     /// The version of the running server, or else of the one that a start would run. The program is run once for each
     /// file that is installed. If that fails, the last known version stands.
     pub(crate) async fn release(&self) -> Option<PgVersion> {
-        let (running, known) = {
-            let shared = self.shared();
-            (shared.server_version, shared.program)
-        };
+        let (running, known) = (self.0.shared.with(|server| server.version), self.0.program.get());
         if running.is_some() {
             return running;
         }
         let installed = self.installed_program(None, known).await.or(known);
-        self.shared().program = installed;
+        self.0.program.set(installed);
         installed.map(|installed| installed.version)
     }
 

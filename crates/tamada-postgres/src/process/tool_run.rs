@@ -92,7 +92,7 @@ impl Postgres {
     }
 
     fn current_run(&self) -> Option<Run> {
-        self.shared().current_run.0.upgrade().map(Run)
+        self.0.current_run.with(|run| run.0.upgrade()).map(Run)
     }
 
     /// Runs the program until it exits, is cancelled or stalls. `label` precedes its command line in the log, and `started`
@@ -105,9 +105,9 @@ impl Postgres {
         started: impl FnOnce(i32),
     ) -> Result<ToolExit, PgError> {
         let run = Run::new(&command);
-        self.shared().current_run = CurrentRun(Arc::downgrade(&run.0));
+        self.0.current_run.set(CurrentRun(Arc::downgrade(&run.0)));
         let exit = run.execute(label, command, cancel, started).await;
-        self.shared().current_run = CurrentRun::default();
+        self.0.current_run.set(CurrentRun::default());
         exit
     }
 
@@ -119,7 +119,7 @@ impl Postgres {
         started: impl FnOnce(i32),
     ) -> Result<child::Output, PgError> {
         let run = Run::new(&command);
-        self.shared().current_run = CurrentRun(Arc::downgrade(&run.0));
+        self.0.current_run.set(CurrentRun(Arc::downgrade(&run.0)));
         let keeps = |line: &[u8]| {
             let line = String::from_utf8_lossy(line);
             let is_progress = matches!(tool_output::classify(&line), Line::CopiedInAll { .. });

@@ -40,7 +40,7 @@ pub(crate) fn refused_by_restored_data(error: &PgError) -> PgError {
 impl Postgres {
     /// Records that the data has gone back in time. It takes effect with the next start.
     pub async fn mark_restored_roles(&self) -> Result<(), PgError> {
-        let (turn, markers) = (Arc::clone(&self.shared().fitting_roles), self.0.markers.clone());
+        let (turn, markers) = (Arc::clone(&self.0.fitting_roles), self.0.markers.clone());
         let _turn = turn.lock().await;
         self.files(move |config| {
             let written = markers.write(Marker::RestoredRoles);
@@ -57,25 +57,25 @@ impl Postgres {
             Ok(())
         })
         .await?;
-        self.shared().restored_access = None;
+        self.0.restored_access.set(None);
         Ok(())
     }
 
     /// Whether the server runs on restored data whose roles have not been set yet.
     pub fn has_restored_roles(&self) -> bool {
-        self.shared().restored_access.is_some()
+        self.0.restored_access.with(|access| access.is_some())
     }
 
     /// Reads the marker, before a start and when the agent finds a running server.
     pub(crate) async fn load_restored_access(&self) -> Result<Option<RestoredAccess>, PgError> {
-        let (markers, is_bootstrap) = (self.0.markers.clone(), self.shared().custom_bootstrap.is_some());
+        let (markers, is_bootstrap) = (self.0.markers.clone(), self.custom_start().is_some());
         if is_bootstrap {
             self.mark_restored_roles().await?;
         }
         let read =
             self.files(move |config| Ok(markers.find(Marker::RestoredRoles).map(|_| RestoredAccess::of(config))));
         let access = read.await?.map(|access| if is_bootstrap { access.without_rejections() } else { access });
-        self.shared().restored_access.clone_from(&access);
+        self.0.restored_access.set(access.clone());
         Ok(access)
     }
 
@@ -105,7 +105,7 @@ impl Postgres {
     /// Logs in to the local server, whatever its data. If restored data admits no superuser by `peer`, because the
     /// operator's `hba_file` is read-only for example, the configured login may still work.
     pub(crate) async fn log_in(&self, target: Target, former: &[Secret]) -> Result<Client, PgError> {
-        let access = self.shared().restored_access.clone();
+        let access = self.0.restored_access.get();
         if let Some((access, host)) = access.zip(self.restored_socket().await) {
             let options = [("channel_binding", "disable"), ("client_encoding", session_settings::CLIENT_ENCODING)];
             let ssl: BTreeMap<_, _> = options.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
@@ -125,7 +125,7 @@ impl Postgres {
 
     /// On a primary: sets the roles if the data was restored, and ends the temporary access.
     pub(crate) async fn fit_restored_roles(&self) -> Result<(), PgError> {
-        let turn = Arc::clone(&self.shared().fitting_roles);
+        let turn = Arc::clone(&self.0.fitting_roles);
         let _turn = turn.lock().await;
         self.settle_restored_roles(true).await
     }
@@ -134,14 +134,16 @@ impl Postgres {
     /// standby that follows the leader gets them from there.
     pub(crate) fn converge_restored_roles(&self, live: &Live, leader: Option<Timeline>) {
         let follows = live.is_streaming() || live.standby().is_some_and(|it| leader.is_some() && it.timeline == leader);
-        let (is_primary, shared) = (live.is_primary(), self.shared());
-        let is_in_transition =
-            shared.bootstrapping || shared.adopted_unfinished_bootstrap || shared.role == Role::Promoted;
-        if shared.restored_access.is_none() || is_in_transition || self.is_busy() || !(is_primary || follows) {
+        let is_primary = live.is_primary();
+        let is_in_transition = self.0.shared.with(|bootstrap| bootstrap.is_running)
+            || self
+                .0
+                .lifecycle
+                .with(|lifecycle| lifecycle.adopted_unfinished_bootstrap || lifecycle.role == Role::Promoted);
+        if !self.has_restored_roles() || is_in_transition || self.is_busy() || !(is_primary || follows) {
             return;
         }
-        let Ok(turn) = Arc::clone(&shared.fitting_roles).try_lock_owned() else { return };
-        drop(shared);
+        let Ok(turn) = Arc::clone(&self.0.fitting_roles).try_lock_owned() else { return };
         let postgres = self.clone();
         tokio::spawn(async move {
             if let Err(error) = postgres.settle_restored_roles(is_primary).await {

@@ -7,16 +7,17 @@ use tamada_net::clock::Deadline;
 
 use super::record::SlotRecord;
 
-/// Reset when the postmaster changes.
 #[derive(Default)]
 pub(crate) struct SlotCopies {
     pub proofs: CopyProofs,
     /// Why PostgreSQL refused to create a slot in the last round, by `slots.NAME`.
     pub refused: PendingConfiguration,
     /// When to try again to make a failover slot of each slot for which that has failed.
-    pub hold_retries: BTreeMap<String, Deadline>,
+    pub(super) hold_retries: BTreeMap<String, Deadline>,
     /// What the data directory is known to hold. A clone or a rewind brings another member's record.
-    pub saved_record: Option<SlotRecord>,
+    pub(super) saved_record: Option<SlotRecord>,
+    /// The pid of the backend that is advancing a logical slot.
+    pub(super) advancing_backend: Option<i32>,
     /// Copies that the server cannot advance any more.
     unusable: BTreeSet<String>,
     /// The last warning about each slot.

@@ -144,65 +144,68 @@ impl Watch {
 impl Postgres {
     pub(crate) fn record_published_slots(&self, cluster: &Cluster) {
         let is_own = cluster.leader_name() == Some(&self.config().name);
-        self.shared().consumers.watch.observe(&cluster.status, is_own);
+        self.0.consumers.with(|consumers| consumers.watch.observe(&cluster.status, is_own));
     }
 
     /// One round. It sends a query only while a consumer is awaited, and returns whether it has found a gap.
     pub(super) async fn watch_consumers(&self, plan: &SlotPlan, slots: Option<&[Slot]>) -> Result<bool, PgError> {
         if let SlotServerRole::Standby { leader, .. } = &plan.place {
             // The consumers return to that leader.
-            self.shared().consumers.record.awaited.retain(|_, _| leader.is_none());
+            self.0.consumers.with(|consumers| consumers.record.awaited.retain(|_, _| leader.is_none()));
             return Ok(false);
         }
         if let Some(slots) = slots {
             self.begin_watch(plan, slots);
         }
-        if self.shared().consumers.record.awaited.is_empty() {
+        if self.0.consumers.with(|consumers| consumers.record.awaited.is_empty()) {
             return Ok(false);
         }
         let Some(postmaster) = self.postmaster() else { return Ok(false) };
         let mut turn = self.heartbeat(postmaster.pid).await?;
         let rows = turn.client.query(POSITIONS).await?.concat();
         turn.keep();
-        let consumers = &mut self.shared().consumers;
-        let watch = &mut consumers.watch;
-        let known = watch.gaps.len();
-        consumers.record.awaited.retain(|name, start| {
-            let Some(row) = rows.iter().find(|row| row.get(0) == Some(name.as_str())) else { return false };
-            let confirmed = row.lsn(1).unwrap_or_default();
-            // A position beyond the end of the WAL can only be from another timeline.
-            let resumed = row.lsn(2).max(Some(confirmed).filter(|confirmed| Some(*confirmed) > row.lsn(3)));
-            if let Some(resumed) = resumed.filter(|resumed| start.is_missed_from(*resumed)) {
-                watch.report(name, *start, resumed);
-            }
-            resumed.is_none() && confirmed <= start.lsn()
-        });
-        Ok(watch.gaps.len() > known)
+        self.0.consumers.with(|consumers| {
+            let watch = &mut consumers.watch;
+            let known = watch.gaps.len();
+            consumers.record.awaited.retain(|name, start| {
+                let Some(row) = rows.iter().find(|row| row.get(0) == Some(name.as_str())) else { return false };
+                let confirmed = row.lsn(1).unwrap_or_default();
+                // A position beyond the end of the WAL can only be from another timeline.
+                let resumed = row.lsn(2).max(Some(confirmed).filter(|confirmed| Some(*confirmed) > row.lsn(3)));
+                if let Some(resumed) = resumed.filter(|resumed| start.is_missed_from(*resumed)) {
+                    watch.report(name, *start, resumed);
+                }
+                resumed.is_none() && confirmed <= start.lsn()
+            });
+            Ok(watch.gaps.len() > known)
+        })
     }
 
     fn begin_watch(&self, plan: &SlotPlan, slots: &[Slot]) {
-        let shared = &mut *self.shared();
-        let consumers = &mut shared.consumers;
-        if let Some(history) = shared.history.as_ref().filter(|_| consumers.watch.was_standby) {
+        if !self.0.consumers.with(|consumers| consumers.watch.was_standby) {
+            return;
+        }
+        let Some(history) = self.0.shared.with(|server| server.history.clone()) else { return };
+        self.0.consumers.with(|consumers| {
             for (name, start) in consumers.watch.begin(slots, &plan.logical, history.switch_points()) {
                 consumers.record.awaited.entry(name).or_insert(start);
             }
-        }
+        });
     }
 
     /// For a slot that the agent has created, and that may have had a consumer before.
     pub(super) fn watch_new_slot(&self, name: &str, begins: Lsn) {
-        let (consumers, start) = (&mut self.shared().consumers, Start::Created(begins));
-        match consumers.watch.lost.remove(name) {
+        let start = Start::Created(begins);
+        self.0.consumers.with(|consumers| match consumers.watch.lost.remove(name) {
             // A consumer that relies on the slot's position would never show its own.
             Some(known) if start.is_missed_from(known) => consumers.watch.report(name, start, known),
             Some(_) | None => drop(consumers.record.awaited.insert(name.to_owned(), start)),
-        }
+        });
     }
 
     /// The gaps that were found since the last call.
     pub fn take_slot_gaps(&self) -> Vec<SlotGap> {
-        std::mem::take(&mut self.shared().consumers.watch.gaps)
+        self.0.consumers.with(|consumers| std::mem::take(&mut consumers.watch.gaps))
     }
 
     /// `None` if the slot does not exist.

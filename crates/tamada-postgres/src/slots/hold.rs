@@ -30,7 +30,8 @@ impl Postgres {
     /// Sets `failover` on a primary's slot that was made without it, or that `ALTER SUBSCRIPTION` has reset.
     pub(super) async fn hold_consumer(&self, plan: &SlotPlan, slot: &Slot) {
         let name = &slot.name;
-        let backs_off = self.shared().slot_copies.hold_retries.get(name).is_some_and(|retry| !retry.has_passed());
+        let backs_off =
+            self.slot_copies(|copies| copies.hold_retries.get(name).is_some_and(|retry| !retry.has_passed()));
         // A slot without a position is still being created.
         if slot.failover || slot.confirmed_flush_lsn.is_none() || backs_off || !self.sets_failover(plan) {
             return;
@@ -38,7 +39,7 @@ impl Postgres {
         match self.set_failover(name).await {
             Ok(()) => tracing::info!("the consumer of the logical slot {name} now waits for the standbys"),
             Err(error) => {
-                self.shared().slot_copies.hold_retries.insert(name.clone(), Deadline::after(RETRY));
+                self.slot_copies(|copies| copies.hold_retries.insert(name.clone(), Deadline::after(RETRY)));
                 let why = error.with_causes();
                 self.warn_about_slot(
                     name,
@@ -72,22 +73,25 @@ impl Postgres {
     /// the user has made, and retain WAL forever.
     pub(super) fn record_permanent_slots(&self, plan: &SlotPlan) {
         let are_ours = self.major() >= PgMajor::of(17) && (self.holds_consumers() || !self.has_native_slot_sync());
-        let shared = &mut *self.shared();
+        let slots = self.0.shared.with(|server| server.slots.clone());
         let exists = |name: &String| {
             plan.failover_slots.contains(name)
-                || shared.slots.as_ref().is_none_or(|slots| slots.iter().any(|slot| slot.name == *name))
+                || slots.as_ref().is_none_or(|slots| slots.iter().any(|slot| slot.name == *name))
         };
-        let permanent = &mut shared.consumers.record.permanent;
-        permanent.retain(|name| exists(name) && !plan.logical.iter().any(|slot| slot.name == *name));
-        permanent.extend(plan.logical.iter().filter(|_| are_ours).map(|slot| slot.name.clone()));
+        self.0.consumers.with(|consumers| {
+            let permanent = &mut consumers.record.permanent;
+            permanent.retain(|name| exists(name) && !plan.logical.iter().any(|slot| slot.name == *name));
+            permanent.extend(plan.logical.iter().filter(|_| are_ours).map(|slot| slot.name.clone()));
+        });
     }
 
     pub(super) fn mark_permanent(&self, slots: &mut [Slot], is_primary: bool) {
         let are_ours = is_primary || !self.has_native_slot_sync();
-        let shared = self.shared();
-        for slot in slots {
-            slot.permanent = are_ours && slot.failover && shared.consumers.record.permanent.contains(&slot.name);
-        }
+        self.0.consumers.with(|consumers| {
+            for slot in slots {
+                slot.permanent = are_ours && slot.failover && consumers.record.permanent.contains(&slot.name);
+            }
+        });
     }
 
     /// Called with the result of each probe.
@@ -95,12 +99,13 @@ impl Postgres {
         let is_primary = live.is_primary();
         self.mark_permanent(&mut live.slots, is_primary);
         live.failover_slots.retain(|name| !live.slots.iter().any(|slot| slot.permanent && slot.name == *name));
-        let consumers = &mut self.shared().consumers;
-        consumers.watch.was_standby |= !is_primary;
-        consumers.native.has_synced_slot = match is_primary {
-            true => live.slots.iter().any(|slot| slot.synced),
-            false => !live.failover_slots.is_empty(),
-        };
+        self.0.consumers.with(|consumers| {
+            consumers.watch.was_standby |= !is_primary;
+            consumers.native.has_synced_slot = match is_primary {
+                true => live.slots.iter().any(|slot| slot.synced),
+                false => !live.failover_slots.is_empty(),
+            };
+        });
         // Such a slot inherits its subscription's `failover`, and is gone after the copy. It must not turn PostgreSQL's
         // copying on, for which the standbys would drop their copies of the permanent slots.
         live.failover_slots.retain(|name| !is_table_copy(name));

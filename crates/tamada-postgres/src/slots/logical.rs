@@ -30,7 +30,7 @@ impl Postgres {
     /// One round of work on the permanent logical slots. Returns whether the HA cycle has new work: a created slot to
     /// publish, a gap to report, or a slot to copy.
     pub async fn sync_logical_slots(&self, plan: &SlotPlan) -> Result<bool, PgError> {
-        let existing = self.shared().slots.clone();
+        let existing = self.0.shared.with(|server| server.slots.clone());
         self.read_slot_record().await;
         let found_gap = self.watch_consumers(plan, existing.as_deref()).await?;
         self.end_abandoned_slot_sync().await?;
@@ -41,25 +41,25 @@ impl Postgres {
 
     async fn sync_permanent_slots(&self, plan: &SlotPlan, existing: Option<Vec<Slot>>) -> Result<bool, PgError> {
         if plan.logical.is_empty() {
-            self.shared().slot_copies.refused.clear();
-            self.shared().slot_copies.proofs.discard_proofs();
+            self.slot_copies(|copies| copies.refused.clear());
+            self.slot_copies(|copies| copies.proofs.discard_proofs());
             return Ok(false);
         }
         let Some(existing) = existing else { return Ok(false) };
         match &plan.place {
             SlotServerRole::Primary => self.create_logical_slots(plan, &existing).await,
             SlotServerRole::Standby { leader, feedback_slot } => {
-                self.shared().slot_copies.refused.clear();
+                self.slot_copies(|copies| copies.refused.clear());
                 for (slot, at, known) in behind(plan, &existing) {
                     self.advance_logical_slot(slot, at, known).await?;
                 }
                 let Some(leader) = leader else { return Ok(false) };
-                self.shared().slot_copies.proofs.follow(&leader.name, feedback_slot.as_deref());
+                self.slot_copies(|copies| copies.proofs.follow(&leader.name, feedback_slot.as_deref()));
                 let is_ready = |slot: &LogicalSlot| {
-                    self.shared().slot_copies.proofs.is_proven(&slot.name) && is_here(&existing, slot)
+                    self.slot_copies(|copies| copies.proofs.is_proven(&slot.name)) && is_here(&existing, slot)
                 };
                 if !self.has_native_slot_sync() && plan.logical.iter().all(is_ready) {
-                    self.shared().slot_copies.proofs.conclude(CopiedSlots::default());
+                    self.slot_copies(|copies| copies.proofs.conclude(CopiedSlots::default()));
                     return Ok(false);
                 }
                 let before = self.slots_to_copy();
@@ -70,12 +70,12 @@ impl Postgres {
     }
 
     fn slots_to_copy(&self) -> Vec<String> {
-        self.shared().slot_copies.proofs.found().map(|found| found.to_copy.clone()).unwrap_or_default()
+        self.slot_copies(|copies| copies.proofs.found().map(|found| found.to_copy.clone()).unwrap_or_default())
     }
 
     /// Returns whether any was created.
     async fn create_logical_slots(&self, plan: &SlotPlan, existing: &[Slot]) -> Result<bool, PgError> {
-        self.shared().slot_copies.proofs.discard_proofs();
+        self.slot_copies(|copies| copies.proofs.discard_proofs());
         let (mut created, mut refused) = (false, PendingConfiguration::new());
         for wanted in &plan.logical {
             match existing.iter().find(|slot| slot.name == wanted.name) {
@@ -85,7 +85,7 @@ impl Postgres {
                 Some(slot) => self.hold_consumer(plan, slot).await,
             }
         }
-        self.shared().slot_copies.refused = refused;
+        self.slot_copies(|copies| copies.refused = refused);
         Ok(created)
     }
 
@@ -130,7 +130,7 @@ impl Postgres {
             }
             Err(error) => return Err(error),
         };
-        self.shared().slots = None;
+        self.0.shared.with(|server| server.slots = None);
         Ok(created)
     }
 
@@ -160,9 +160,9 @@ impl Postgres {
             if self.is_busy() {
                 return Ok(());
             }
-            self.shared().advancing_backend = pid;
+            self.slot_copies(|copies| copies.advancing_backend = pid);
             let moved = client.query(&advance(&slot.name, to)).await;
-            self.shared().advancing_backend = None;
+            self.slot_copies(|copies| copies.advancing_backend = None);
             match moved {
                 Err(ClientError::Refused { sqlstate, message }) => {
                     self.on_advance_error(&slot.name, &sqlstate, &message);
@@ -177,13 +177,13 @@ impl Postgres {
     fn on_advance_error(&self, name: &str, sqlstate: &str, message: &str) {
         self.warn_about_slot(name, &format!("Failed to advance logical replication slot '{name}': {message}"));
         if UNUSABLE_SLOT.contains(&sqlstate) {
-            self.shared().slot_copies.mark_unusable(name);
+            self.slot_copies(|copies| copies.mark_unusable(name));
         }
     }
 
     /// Cancels a running advance, because a consumer will need the slot right after the promotion.
     pub(crate) fn stop_advancing(&self) {
-        let pid = self.shared().advancing_backend.take();
+        let pid = self.slot_copies(|copies| copies.advancing_backend.take());
         if let Some(pid) = pid.and_then(Pid::from_raw) {
             // The backend may have exited already.
             let _ = kill_process(pid, Signal::INT);
@@ -206,10 +206,11 @@ impl Postgres {
         let needs_native_sync = |slot: &LogicalSlot| {
             find(&here, &slot.name).is_none() && find(&leaders, &slot.name).is_some_and(|theirs| theirs.synced)
         };
-        self.shared().consumers.native.leader_has_synced_slot = plan.logical.iter().any(needs_native_sync);
+        let leader_has_synced_slot = plan.logical.iter().any(needs_native_sync);
+        self.0.consumers.with(|consumers| consumers.native.leader_has_synced_slot = leader_has_synced_slot);
         for slot in &plan.logical {
             let ours = find(&here, &slot.name).filter(|ours| !ours.is_lost());
-            let usable = ours.filter(|_| !self.shared().slot_copies.is_unusable(&slot.name));
+            let usable = ours.filter(|_| !self.slot_copies(|copies| copies.is_unusable(&slot.name)));
             match (usable, find(&leaders, &slot.name)) {
                 (_, Some(theirs)) if theirs.failover && self.has_native_slot_sync() => {
                     // PostgreSQL does not copy a slot while another one has its name.
@@ -219,7 +220,7 @@ impl Postgres {
                     continue;
                 }
                 (Some(ours), Some(theirs)) => {
-                    let is_proven = self.shared().slot_copies.proofs.compare(ours, theirs, feedback, replayed);
+                    let is_proven = self.slot_copies(|copies| copies.proofs.compare(ours, theirs, feedback, replayed));
                     if is_proven {
                         log_proof(&ours.name, theirs.failover && self.holds_consumers());
                     }
@@ -231,11 +232,11 @@ impl Postgres {
                 }
                 (_, None) => {}
             }
-            if ours.is_some() && !self.shared().slot_copies.proofs.is_proven(&slot.name) {
+            if ours.is_some() && !self.slot_copies(|copies| copies.proofs.is_proven(&slot.name)) {
                 found.unverified.push(slot.name.clone());
             }
         }
-        self.shared().slot_copies.proofs.conclude(found);
+        self.slot_copies(|copies| copies.proofs.conclude(found));
         Ok(())
     }
 
@@ -311,8 +312,7 @@ impl Postgres {
             move |_: &_| slot_files::names(&data_dir).map_err(PgError::file("listing the slots in", &data_dir));
         let mut slots = self.files_quick(listed).await?;
         slots.extend(more);
-        let shared = self.shared();
-        let value = |name: &str| shared.parameters.get(name).cloned().unwrap_or_default();
+        let value = |name: &str| self.0.conf.with(|conf| conf.parameters.get(name).cloned()).unwrap_or_default();
         if value("wal_level") != "logical" {
             return Ok(Some("wal_level is not logical".to_owned()));
         }

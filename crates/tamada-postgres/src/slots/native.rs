@@ -31,27 +31,28 @@ impl Postgres {
     /// Once on, it stays on while one of its copies exists, because nothing else can advance or drop that.
     pub(super) fn needs_native_sync(&self, plan: &SlotPlan) -> bool {
         let (may_start, is_on) = (self.holds_consumers() && !plan.is_indirect, self.derives_native_sync());
-        let consumers = &mut self.shared().consumers;
-        let native = &mut consumers.native;
-        native.is_indirect = plan.is_indirect;
-        let is_needed = plan.failover_slots.iter().any(|name| !consumers.record.permanent.contains(name))
-            || native.leader_has_synced_slot && !plan.logical.is_empty();
-        may_start && is_needed || is_on && native.has_synced_slot
+        self.0.consumers.with(|consumers| {
+            let native = &mut consumers.native;
+            native.is_indirect = plan.is_indirect;
+            let is_needed = plan.failover_slots.iter().any(|name| !consumers.record.permanent.contains(name))
+                || native.leader_has_synced_slot && !plan.logical.is_empty();
+            may_start && is_needed || is_on && native.has_synced_slot
+        })
     }
 
     /// Whether `sync_replication_slots` is on unless it is configured.
     pub(crate) fn derives_native_sync(&self) -> bool {
-        let decided = self.shared().consumers.native.decided;
+        let decided = self.0.consumers.with(|consumers| consumers.native.decided);
         decided.unwrap_or_else(|| self.is_slot_sync_written())
     }
 
     /// Whether PostgreSQL copies the leader's failover slots to this member.
     pub(crate) fn has_native_slot_sync(&self) -> bool {
-        self.is_slot_sync_written() && !self.shared().consumers.native.is_indirect
+        self.is_slot_sync_written() && !self.0.consumers.with(|consumers| consumers.native.is_indirect)
     }
 
     fn is_slot_sync_written(&self) -> bool {
-        self.shared().parameters.get(SLOT_SYNC).is_some_and(|value| units::boolean(value) == Some(true))
+        self.0.conf.with(|conf| conf.parameters.get(SLOT_SYNC).is_some_and(|value| units::boolean(value) == Some(true)))
     }
 
     /// For a promotion that waits for the worker. Before PostgreSQL 17.10 and 18.4, a worker that awaits the response of a
@@ -65,13 +66,14 @@ impl Postgres {
     /// Ends a worker that still awaits the former primary while this standby streams from the new one. It would copy
     /// nothing until TCP gives up.
     pub(super) async fn end_abandoned_slot_sync(&self) -> Result<(), PgError> {
-        let receiver = self.shared().receiver.clone().filter(|receiver| receiver.status == "streaming");
+        let receiver =
+            self.0.shared.with(|server| server.receiver.clone()).filter(|receiver| receiver.status == "streaming");
         let Some(receiver) = receiver.filter(|_| self.has_native_slot_sync()) else { return Ok(()) };
-        let checked = self.shared().consumers.native.checked_conninfo.clone();
+        let checked = self.0.consumers.with(|consumers| consumers.native.checked_conninfo.clone());
         if checked.is_some_and(|checked| checked != receiver.conninfo) {
             self.heartbeat_row(&format!("{TERMINATE_WORKER} AND {IS_ABANDONED}")).await?;
         }
-        self.shared().consumers.native.checked_conninfo = Some(receiver.conninfo);
+        self.0.consumers.with(|consumers| consumers.native.checked_conninfo = Some(receiver.conninfo));
         Ok(())
     }
 }

@@ -48,17 +48,19 @@ impl SlotRecord {
 impl Postgres {
     /// Adds what an earlier agent has recorded. Does nothing after the first success.
     pub(super) async fn read_slot_record(&self) {
-        if self.shared().consumers.has_read_record {
+        if self.0.consumers.with(|consumers| consumers.has_read_record) {
             return;
         }
         let read = self.files_quick(|config| Ok(fs::read(config.data_dir.join(FILE)).unwrap_or_default()));
         let Ok(bytes) = read.await else { return };
-        let (mut stored, consumers) = (SlotRecord::parse(&bytes), &mut self.shared().consumers);
-        if !std::mem::replace(&mut consumers.has_read_record, true) {
-            stored.permanent.append(&mut consumers.record.permanent);
-            stored.awaited.append(&mut consumers.record.awaited);
-            consumers.record = stored;
-        }
+        let mut stored = SlotRecord::parse(&bytes);
+        self.0.consumers.with(|consumers| {
+            if !std::mem::replace(&mut consumers.has_read_record, true) {
+                stored.permanent.append(&mut consumers.record.permanent);
+                stored.awaited.append(&mut consumers.record.awaited);
+                consumers.record = stored;
+            }
+        });
     }
 
     /// A record that cannot be saved still serves this agent, and the next round tries again.
@@ -67,14 +69,9 @@ impl Postgres {
         if self.is_busy() || self.postmaster().is_none() {
             return;
         }
-        let record = {
-            let shared = self.shared();
-            let record = &shared.consumers.record;
-            if !shared.consumers.has_read_record || shared.slot_copies.saved_record.as_ref() == Some(record) {
-                return;
-            }
-            record.clone()
-        };
+        let saved = self.slot_copies(|copies| copies.saved_record.clone());
+        let record = self.0.consumers.with(|consumers| consumers.has_read_record.then(|| consumers.record.clone()));
+        let Some(record) = record.filter(|record| saved.as_ref() != Some(record)) else { return };
         let text = (record != SlotRecord::default()).then(|| record.text());
         let saved = self.files_quick(move |config| {
             let path = config.data_dir.join(FILE);
@@ -87,7 +84,7 @@ impl Postgres {
             }
         });
         match saved.await {
-            Ok(()) => self.shared().slot_copies.saved_record = Some(record),
+            Ok(()) => self.slot_copies(|copies| copies.saved_record = Some(record)),
             Err(error) => self.warn_about_slot(FILE, &format!("cannot save {FILE}: {}", error.with_causes())),
         }
     }

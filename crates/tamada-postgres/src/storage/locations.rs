@@ -35,10 +35,14 @@ pub(crate) fn linked(data_dir: &Path) -> BTreeSet<PathBuf> {
     ownership::tablespace_links(data_dir).into_iter().map(|(_, location)| location).collect()
 }
 
+/// The locations as they were last recorded.
+#[derive(Default)]
+pub(crate) struct Recorded(Option<BTreeSet<PathBuf>>);
+
 impl Postgres {
     /// Updates the record if `linked` has changed. A probe must not wait for the write.
     pub(crate) fn record_tablespaces(&self, linked: BTreeSet<PathBuf>) {
-        if self.shared().recorded_tablespaces.replace(linked.clone()).as_ref() == Some(&linked) {
+        if self.0.tablespaces.replace(Recorded(Some(linked.clone()))).0.as_ref() == Some(&linked) {
             return;
         }
         let (postgres, markers, major) = (self.clone(), self.0.markers.clone(), self.tools().major());

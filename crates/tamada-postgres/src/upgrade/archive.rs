@@ -30,7 +30,7 @@ impl Postgres {
         let config = self.config();
         let mut commands = vec![("restore_command", config.recovery_conf.get("restore_command").map(scalar_text))];
         // The command that came with restored data is dropped with that data.
-        let kept = self.shared().kept_restore_command.clone();
+        let kept = self.0.conf.with(|conf| conf.kept_restore_command.clone());
         let active = self.setting_after_restart("restore_command").await;
         commands.push(("restore_command", active.filter(|command| kept.as_ref() != Some(command))));
         if self.setting_after_restart("archive_mode").await.as_deref() != Some("off") {

@@ -176,11 +176,7 @@ impl Postgres {
         })
         .await?;
         self.forget_data();
-        {
-            let mut shared = self.shared();
-            (shared.last_good, shared.missing_wal, shared.recovery_cache) = Default::default();
-            (shared.kept_restore_command, shared.newest_history_at_start, shared.receiver) = (None, None, None);
-        }
+        self.0.conf.with(|conf| conf.forget_version());
         self.reread_data().await?;
         self.enter_stage(&mut marker, Exchanged).await
     }

@@ -69,13 +69,13 @@ impl Postgres {
     }
 
     pub fn has_upstream(&self) -> bool {
-        self.shared().recovery.contains_key("primary_conninfo")
+        self.0.conf.with(|conf| conf.recovery.contains_key("primary_conninfo"))
     }
 
     /// Whether an archive may be the only source of WAL. The configuration cannot tell, because a standby cluster is
     /// promoted by removing its source. So an adopted server without `primary_conninfo` counts, which loses no commit.
     fn may_follow_archive(&self) -> bool {
-        !self.has_upstream() && self.shared().follows_archive != Some(false)
+        !self.has_upstream() && self.0.conf.with(|conf| conf.follows_archive) != Some(false)
     }
 
     /// For the promotion's job, which knows the replay position and the wait event.
@@ -106,7 +106,9 @@ impl Postgres {
     pub(crate) fn has_configured_archive(&self) -> bool {
         let is_turned_off =
             self.config().recovery_conf.get("restore_command").is_some_and(|command| command.as_str() == Some(""));
-        self.shared().recovery.get("restore_command").is_some_and(|command| !command.is_empty() || !is_turned_off)
+        self.0.conf.with(|conf| {
+            conf.recovery.get("restore_command").is_some_and(|command| !command.is_empty() || !is_turned_off)
+        })
     }
 
     /// Ends a suspension, because only the archive can have this segment. It does so once per segment: PostgreSQL 13
@@ -193,8 +195,9 @@ impl Postgres {
 
     /// A restored backup is useless without the archive, and in a pause the operator is in control.
     fn may_restart_without_archive(&self, postmaster: &Activity) -> bool {
-        let shared = self.shared();
-        !shared.reload.paused && shared.custom_bootstrap.is_none() && !postmaster.title.contains(" --restore_command=")
+        !self.0.conf.with(|conf| conf.reload.paused)
+            && self.custom_start().is_none()
+            && !postmaster.title.contains(" --restore_command=")
     }
 
     pub(crate) async fn terminate_conflicts(&self) {

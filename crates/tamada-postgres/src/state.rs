@@ -1,0 +1,201 @@
+//! What several modules remember about the local server, grouped by how long it is true.
+//!
+//! | State | Replaced whole |
+//! |---|---|
+//! | [`ConfState`], [`Lifecycle`] | never |
+//!
+//! A new field goes where it must be dropped, and then needs no reset of its own. What is set before a launch, or before
+//! a copy, belongs to neither the server nor the data. A field's comment says what a stale value would cause.
+
+use std::sync::Arc;
+
+use tamada_model::{
+    Control, Discarded, Lineage, PendingRestart, PgMajor, PgVersion, Role, Slot, State, StoppedRecovery, SyncNames,
+    SystemId, Timeline, TimelineFingerprint, WalReceiver,
+};
+
+use crate::callbacks::Callback;
+use crate::configure::converge::Schedule;
+use crate::configure::last_good::LastGood;
+use crate::configure::parameters::Parameters;
+use crate::configure::pending::Pending;
+use crate::configure::reload::{CONF, ReloadState};
+use crate::configure::upstream::RecoveryCache;
+use crate::inspect::catch_up::StandstillWatch;
+use crate::inspect::control;
+use crate::inspect::local_wal::ReplayProgress;
+use crate::leader_name::LeaderName;
+use crate::missing_wal::MissingWal;
+use crate::process::binary::Binary;
+use crate::slots::SlotCopies;
+
+impl SharedState {
+    /// The timeline in `pg_control`.
+    pub fn timeline(&self) -> Option<Timeline> {
+        self.control.as_ref()?.timeline()
+    }
+
+    pub fn segment_size(&self) -> Option<u64> {
+        self.control.as_ref().and_then(control::segment_size)
+    }
+}
+
+/// How the server is started during a custom bootstrap.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CustomBootstrap {
+    pub keeps_recovery: bool,
+    pub without_hot_standby: bool,
+    /// The server logs to a file from which the agent learns how the recovery ends.
+    pub captures_log: bool,
+}
+
+/// What this member wants in the configuration files, and has written there. It outlives the data, because a clone
+/// brings the files of another member.
+pub(crate) struct ConfState {
+    /// The parameters last written to `postgresql.conf`.
+    pub parameters: Parameters,
+    /// Whether `parameters` may differ from the file, because a write has failed or this agent has not written it yet.
+    /// While it is set, no standby becomes synchronous.
+    pub is_unknown: bool,
+    /// The `synchronous_standby_names` that the core has chosen. `None` until its first decision; the value in the file
+    /// applies meanwhile. If stale, the wrong standbys are synchronous until the next probe.
+    pub sync_names: Option<SyncNames>,
+    /// Whether the last slot plan needs `hot_standby_feedback`. `None` before the first plan; the value in the file
+    /// applies meanwhile. If stale, the primary vacuums rows that logical slots here need, or retains them needlessly.
+    pub feedback: Option<bool>,
+    /// The recovery parameters last wanted; written with every postgresql.conf.
+    pub recovery: Parameters,
+    /// The postmaster's options for a recovery target; set only while the job that needs them starts the server.
+    pub recovery_options: Vec<String>,
+    /// Whether the upstream that this agent last wrote is a standby cluster's source without a host.
+    pub follows_archive: Option<bool>,
+    /// The `restore_command` that came with the data; read from its marker at adoption and whenever the upstream is set.
+    pub kept_restore_command: Option<String>,
+    /// The parameters of a server that is being launched, until it is ready.
+    pub launched_with: Option<Parameters>,
+    pub last_good: LastGood,
+    /// Set at start and by each verification of the configuration.
+    pub pending_restart: PendingRestart,
+    pub pending: Pending,
+    pub schedule: Schedule,
+    pub reload: ReloadState,
+}
+
+impl Default for ConfState {
+    fn default() -> Self {
+        Self {
+            parameters: Parameters::new(),
+            is_unknown: true,
+            sync_names: None,
+            feedback: None,
+            recovery: Parameters::new(),
+            recovery_options: Vec::new(),
+            follows_archive: None,
+            kept_restore_command: None,
+            launched_with: None,
+            last_good: LastGood::default(),
+            pending_restart: PendingRestart::new(),
+            pending: Pending::default(),
+            schedule: Schedule::default(),
+            reload: ReloadState::default(),
+        }
+    }
+}
+
+impl ConfState {
+    /// Records a successful write of `postgresql.conf`, and returns the parameters before it.
+    pub fn record_written(&mut self, parameters: Parameters) -> Parameters {
+        self.is_unknown = false;
+        std::mem::replace(&mut self.parameters, parameters)
+    }
+
+    /// `postgresql.conf` may differ from what the agent wants, until it has been written again.
+    pub fn doubt(&mut self) {
+        self.is_unknown = true;
+        self.reload.written.remove(CONF);
+    }
+
+    /// A major upgrade has removed the files from which these two are read.
+    pub fn forget_version(&mut self) {
+        (self.last_good, self.kept_restore_command) = Default::default();
+    }
+}
+
+/// The member's role and state, and what the callbacks have been told of them.
+#[derive(Clone, Copy)]
+pub(crate) struct Lifecycle {
+    /// Set by jobs and by the core. If stale, the wrong callbacks run.
+    pub role: Role,
+    /// Set by jobs, and by a probe that sees a start finish.
+    pub state: State,
+    /// The callback to run when the starting server is ready.
+    pub pending_callback: Option<Callback>,
+    /// Set by the first callback event, never cleared.
+    pub callback_called: bool,
+    /// The agent found a custom bootstrap unfinished, and has not started a server since. The recovery settings of the
+    /// running one must stay in place.
+    pub adopted_unfinished_bootstrap: bool,
+}
+
+impl Default for Lifecycle {
+    fn default() -> Self {
+        Self {
+            role: Role::Uninitialized,
+            state: State::Stopped,
+            pending_callback: None,
+            callback_called: false,
+            adopted_unfinished_bootstrap: false,
+        }
+    }
+}
+
+/// The state that is still reset field by field.
+#[derive(Default)]
+pub(crate) struct SharedState {
+    /// As the server reports it.
+    pub version: Option<PgVersion>,
+    pub binary: Binary,
+    /// From `IDENTIFY_SYSTEM`. `standby_timeline` explains the risk of a stale value.
+    pub timeline: Option<Timeline>,
+    /// The fingerprint of the current timeline. If stale, different timelines are taken for the same, or the reverse.
+    pub fingerprint: Option<TimelineFingerprint>,
+    /// The last probed timeline and its history.
+    pub history: Option<Lineage>,
+    /// If stale, a standby that has just started is taken for one that has reached the end of its WAL.
+    pub replay: ReplayProgress,
+    /// The WAL receiver at the last probe; cleared when the upstream is changed.
+    pub receiver: Option<WalReceiver>,
+    pub recovery_cache: RecoveryCache,
+    /// An adopted standby may have been told to promote. Cleared when it has answered whether it was.
+    pub may_be_promoting: bool,
+    /// If stale, a diverged standby can acknowledge commits.
+    pub diverged_standbys_shut_out: Arc<tokio::sync::OnceCell<()>>,
+    /// Read at adoption, and replaced when the primary leads under another name.
+    pub leader_name: Option<LeaderName>,
+    /// The slots at the last probe; cleared when they change. A stale value costs at most one needless or failed
+    /// statement.
+    pub slots: Option<Vec<Slot>>,
+    pub slot_copies: SlotCopies,
+    /// From `PG_VERSION`.
+    pub major: Option<PgMajor>,
+    /// From `pg_control`. If stale, a wrong system identifier is published.
+    pub system_id: Option<SystemId>,
+    /// The last output of pg_controldata; refreshed by every probe while no postmaster runs.
+    pub control: Option<Control>,
+    /// The major version of the programs and the content of `pg_control` that gave this output.
+    pub control_input: Option<(PgMajor, Vec<u8>)>,
+    /// The WAL that the last rewind discarded. If stale, an old loss is reported again.
+    pub discarded: Option<Discarded>,
+    /// Replaced when the replay position moves. If stale, a standby is reported as unable to catch up.
+    pub standstill: StandstillWatch,
+    /// If stale, a failover waits for the backup repository.
+    pub missing_wal: MissingWal,
+    /// The timeline that the standby targeted when this agent last started it.
+    pub newest_history_at_start: Option<Timeline>,
+    /// Suppresses callbacks.
+    pub is_running: bool,
+    /// Set when a custom method has finished.
+    pub custom: Option<CustomBootstrap>,
+    /// Set while a custom bootstrap waits for the operator.
+    pub stopped_recovery: Option<StoppedRecovery>,
+}
