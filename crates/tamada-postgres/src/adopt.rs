@@ -106,7 +106,7 @@ impl Postgres {
         let Some(postmaster) = self.postmaster() else { return };
         self.set_role(if contents.recovery_configured { Role::Replica } else { Role::Primary });
         // The jobs that finish a restore decide about its promotion.
-        self.0.shared.with(|server| server.may_be_promoting = !is_unfinished && !contents.unfinished_restore);
+        self.0.server.with(|server| server.may_be_promoting = !is_unfinished && !contents.unfinished_restore);
         let result = tokio::time::timeout(TIMEOUT, self.query_once(&postmaster)).await;
         match result.unwrap_or(Err(PgError::TimedOut(TIMEOUT))) {
             Ok(live) => self.adopt_live_server(&live).await,
@@ -121,7 +121,7 @@ impl Postgres {
     /// Gives an adopted standby the role `promoted` if it was told to promote. It becomes a primary without any further
     /// step, so it has to keep its lock or be stopped. PostgreSQL removes the file `promote` when it has seen it.
     pub(crate) async fn adopt_promotion(&self, client: &mut Client, live: &Live) -> Result<(), PgError> {
-        if self.0.shared.with(|server| server.may_be_promoting) && !live.is_primary() {
+        if self.0.server.with(|server| server.may_be_promoting) && !live.is_primary() {
             let is_requested = self.files_quick(|config| Ok(config.data_dir.join("promote").exists())).await;
             let has_begun = match client.query(FAILS_IF_PROMOTING).await {
                 Ok(_) => false,
@@ -133,7 +133,7 @@ impl Postgres {
                 self.set_role(Role::Promoted);
             }
         }
-        self.0.shared.with(|server| server.may_be_promoting = false);
+        self.0.server.with(|server| server.may_be_promoting = false);
         Ok(())
     }
 

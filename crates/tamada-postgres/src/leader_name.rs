@@ -22,7 +22,7 @@ impl Postgres {
         let parts = text.as_deref().and_then(|text| text.split_once('\n'));
         let record =
             parts.map(|(postmaster, name)| LeaderName { postmaster: postmaster.to_owned(), name: name.into() });
-        self.0.shared.with(|server| server.leader_name = record);
+        self.0.server.with(|server| server.leader_name = record);
     }
 
     /// The former name is kept until the lock and `/sync` both have the new one.
@@ -35,7 +35,7 @@ impl Postgres {
         };
         let text = format!("{postmaster}\n{name}");
         let record = LeaderName { postmaster, name };
-        if self.0.shared.with(|server| server.leader_name.replace(record.clone())) == Some(record) {
+        if self.0.server.with(|server| server.leader_name.replace(record.clone())) == Some(record) {
             return;
         }
         let markers = self.0.markers.clone();
@@ -49,7 +49,7 @@ impl Postgres {
     pub(crate) fn former_name(&self) -> Option<MemberName> {
         let record = self
             .0
-            .shared
+            .server
             .with(|server| server.leader_name.clone())
             .filter(|record| record.name != self.config().name)?;
         (Some(record.postmaster) == self.postmaster_identity()).then_some(record.name)

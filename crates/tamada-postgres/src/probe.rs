@@ -105,7 +105,7 @@ impl Postgres {
         let (pending_restart, pending) = self.0.conf.with(|conf| (conf.pending_restart.clone(), conf.pending.all()));
         let (refused_slots, copied_slots) = self
             .0
-            .shared
+            .server
             .with(|server| (server.slot_copies.refused.clone(), server.slot_copies.proofs.found().cloned()));
         PostgresFacts {
             observed_at: mono(),
@@ -229,7 +229,7 @@ impl Postgres {
         if present.newest_timeline.is_some() && answers.live().is_some_and(Live::has_unreplayed_wal) {
             present.newest_timeline = self.newest_in_files(deadline).await;
         }
-        let known = self.0.shared.with(|server| server.fingerprint).filter(|origin| origin.timeline == timeline);
+        let known = self.0.server.with(|server| server.fingerprint).filter(|origin| origin.timeline == timeline);
         present.fingerprint = match (known, present.control.as_ref().and_then(control::segment_size)) {
             (None, Some(segment_size)) if timeline != Timeline::FIRST => {
                 let config = self.config();
@@ -238,7 +238,7 @@ impl Postgres {
             }
             (known, _) => known,
         };
-        self.0.shared.with(|server| server.fingerprint = present.fingerprint);
+        self.0.server.with(|server| server.fingerprint = present.fingerprint);
         present.history =
             self.history(timeline, deadline).await.map(|own| own.switch_points().to_vec()).unwrap_or_default();
         if let Some(newest) = present.newest_timeline.filter(|newest| *newest > timeline) {
@@ -249,14 +249,14 @@ impl Postgres {
 
     /// The history of `timeline`, cached after the first read.
     async fn history(&self, timeline: Timeline, deadline: Deadline) -> Option<Lineage> {
-        let known = self.0.shared.with(|server| server.history.clone()).filter(|known| known.timeline() == timeline);
+        let known = self.0.server.with(|server| server.history.clone()).filter(|known| known.timeline() == timeline);
         if timeline == Timeline::FIRST || known.is_some() {
             return known;
         }
         let data_dir = self.data_dir();
         let read = move || history::lineage(&data_dir, timeline);
         let found = self.0.disk.probes.run(deadline.left() / 2, read).await.ok().flatten();
-        self.0.shared.with(|server| server.history = found.clone());
+        self.0.server.with(|server| server.history = found.clone());
         found
     }
 
@@ -366,9 +366,9 @@ impl Postgres {
         {
             // A hung postmaster accepts no new connections, while the kept one still responds.
             let result = deadline.limit(self.standby_timeline(leader)).await;
-            standby.timeline = result.unwrap_or_else(|| self.0.shared.with(|server| server.timeline));
+            standby.timeline = result.unwrap_or_else(|| self.0.server.with(|server| server.timeline));
             standby.stuck = self.check_catch_up(standby, mono());
-            self.0.shared.with(|server| server.slot_copies.proofs.observe(live, mono()));
+            self.0.server.with(|server| server.slot_copies.proofs.observe(live, mono()));
         }
         answers
     }
@@ -427,7 +427,7 @@ impl Postgres {
         let config = self.config();
         let local = Local { name: &config.name, use_slots: config.use_slots, position: live.wal_position() };
         self.0.sender_names.with(|names| names.mark(&mut live.replication, local, mono()));
-        self.0.shared.with(|server| {
+        self.0.server.with(|server| {
             server.version = Some(live.server_version);
             server.slots = Some(live.slots.clone());
             server.receiver = live.standby().and_then(|standby| standby.receiver.clone());
@@ -443,7 +443,7 @@ impl Postgres {
     /// and b receives it all while its agent cannot read the DCS. b then reports the old timeline, so c ignores b's
     /// position and is promoted without a's commits.
     pub(crate) async fn standby_timeline(&self, leader: Option<Timeline>) -> Option<Timeline> {
-        let (cached, streams) = self.0.shared.with(|server| {
+        let (cached, streams) = self.0.server.with(|server| {
             (server.timeline, server.receiver.as_ref().is_some_and(|receiver| receiver.timeline == leader))
         });
         if cached.is_some() && cached == leader && streams {
@@ -452,7 +452,7 @@ impl Postgres {
         if let Err(error) = self.replayed_timeline().await {
             tracing::warn!("cannot query the timeline of the local standby: {}", error.with_causes());
         }
-        self.0.shared.with(|server| server.timeline)
+        self.0.server.with(|server| server.timeline)
     }
 
     /// The timeline of the last replayed record. `IDENTIFY_SYSTEM` needs a new connection, so its last answer stands
@@ -461,12 +461,12 @@ impl Postgres {
         let data_dir = self.data_dir();
         let newest = self.0.disk.probes.run(SHORTCUT_TIMEOUT, move || wal::newest_timeline(&data_dir)).await;
         if let Some(known) =
-            newest.ok().flatten().filter(|newest| self.0.shared.with(|server| server.timeline) == Some(*newest))
+            newest.ok().flatten().filter(|newest| self.0.server.with(|server| server.timeline) == Some(*newest))
         {
             return Ok(known);
         }
         let timeline = replication_commands::identify(&mut self.connect_replication_locally().await?).await?.timeline;
-        self.0.shared.with(|server| server.timeline = Some(timeline));
+        self.0.server.with(|server| server.timeline = Some(timeline));
         Ok(timeline)
     }
 

@@ -72,14 +72,14 @@ impl Postgres {
             self.mark_permanent(&mut existing, plan.place == SlotServerRole::Primary);
             plan_actions(plan, &self.without_citus_slots(plan, &existing))
         };
-        let seen = self.0.shared.with(|server| server.slots.clone());
+        let seen = self.0.server.with(|server| server.slots.clone());
         if seen.is_some_and(|existing| actions(existing).is_empty()) {
             return Ok(false);
         }
         let Some(postmaster) = self.postmaster() else { return Ok(false) };
         let mut turn = self.heartbeat(postmaster.pid).await?;
         let existing = monitor::slots(&mut turn.client).await?;
-        self.0.shared.with(|server| server.slots = None);
+        self.0.server.with(|server| server.slots = None);
         let mut created = false;
         for action in actions(existing) {
             created |= self.perform(&mut turn.client, action, &plan.place).await?;
@@ -129,7 +129,7 @@ impl Postgres {
     fn latest_timeline(&self) -> Option<Timeline> {
         let checkpointed = self.0.shared.with(|data| data.control.as_ref()?.checkpoint_timeline);
         self.0
-            .shared
+            .server
             .with(|server| server.timeline.max(server.fingerprint.map(|origin| origin.timeline)))
             .max(checkpointed)
     }
@@ -152,7 +152,7 @@ impl Postgres {
     }
 
     fn slot_copies<R>(&self, access: impl FnOnce(&mut SlotCopies) -> R + RefUnwindSafe) -> R {
-        self.0.shared.with(|server| access(&mut server.slot_copies))
+        self.0.server.with(|server| access(&mut server.slot_copies))
     }
 
     /// Logs a warning about a slot, unless it repeats the previous one.

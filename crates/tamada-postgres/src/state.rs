@@ -2,6 +2,7 @@
 //!
 //! | State | Replaced whole |
 //! |---|---|
+//! | [`ServerState`] | when the postmaster changes |
 //! | [`ConfState`], [`Lifecycle`] | never |
 //!
 //! A new field goes where it must be dropped, and then needs no reset of its own. What is set before a launch, or before
@@ -28,6 +29,35 @@ use crate::leader_name::LeaderName;
 use crate::missing_wal::MissingWal;
 use crate::process::binary::Binary;
 use crate::slots::SlotCopies;
+
+/// What is known about one postmaster.
+#[derive(Default)]
+pub(crate) struct ServerState {
+    /// As the server reports it.
+    pub version: Option<PgVersion>,
+    pub binary: Binary,
+    /// From `IDENTIFY_SYSTEM`. `standby_timeline` explains the risk of a stale value.
+    pub timeline: Option<Timeline>,
+    /// The fingerprint of the current timeline. If stale, different timelines are taken for the same, or the reverse.
+    pub fingerprint: Option<TimelineFingerprint>,
+    /// The last probed timeline and its history.
+    pub history: Option<Lineage>,
+    /// If stale, a standby that has just started is taken for one that has reached the end of its WAL.
+    pub replay: ReplayProgress,
+    /// The WAL receiver at the last probe; cleared when the upstream is changed.
+    pub receiver: Option<WalReceiver>,
+    pub recovery_cache: RecoveryCache,
+    /// An adopted standby may have been told to promote. Cleared when it has answered whether it was.
+    pub may_be_promoting: bool,
+    /// If stale, a diverged standby can acknowledge commits.
+    pub diverged_standbys_shut_out: Arc<tokio::sync::OnceCell<()>>,
+    /// Read at adoption, and replaced when the primary leads under another name.
+    pub leader_name: Option<LeaderName>,
+    /// The slots at the last probe; cleared when they change. A stale value costs at most one needless or failed
+    /// statement.
+    pub slots: Option<Vec<Slot>>,
+    pub slot_copies: SlotCopies,
+}
 
 impl SharedState {
     /// The timeline in `pg_control`.
@@ -152,30 +182,6 @@ impl Default for Lifecycle {
 /// The state that is still reset field by field.
 #[derive(Default)]
 pub(crate) struct SharedState {
-    /// As the server reports it.
-    pub version: Option<PgVersion>,
-    pub binary: Binary,
-    /// From `IDENTIFY_SYSTEM`. `standby_timeline` explains the risk of a stale value.
-    pub timeline: Option<Timeline>,
-    /// The fingerprint of the current timeline. If stale, different timelines are taken for the same, or the reverse.
-    pub fingerprint: Option<TimelineFingerprint>,
-    /// The last probed timeline and its history.
-    pub history: Option<Lineage>,
-    /// If stale, a standby that has just started is taken for one that has reached the end of its WAL.
-    pub replay: ReplayProgress,
-    /// The WAL receiver at the last probe; cleared when the upstream is changed.
-    pub receiver: Option<WalReceiver>,
-    pub recovery_cache: RecoveryCache,
-    /// An adopted standby may have been told to promote. Cleared when it has answered whether it was.
-    pub may_be_promoting: bool,
-    /// If stale, a diverged standby can acknowledge commits.
-    pub diverged_standbys_shut_out: Arc<tokio::sync::OnceCell<()>>,
-    /// Read at adoption, and replaced when the primary leads under another name.
-    pub leader_name: Option<LeaderName>,
-    /// The slots at the last probe; cleared when they change. A stale value costs at most one needless or failed
-    /// statement.
-    pub slots: Option<Vec<Slot>>,
-    pub slot_copies: SlotCopies,
     /// From `PG_VERSION`.
     pub major: Option<PgMajor>,
     /// From `pg_control`. If stale, a wrong system identifier is published.

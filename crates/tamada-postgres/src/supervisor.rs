@@ -22,7 +22,7 @@ use crate::process::binary::Installed;
 use crate::process::postmaster::Postmaster;
 use crate::process::tool_run::CurrentRun;
 use crate::slots::Consumers;
-use crate::state::{ConfState, Lifecycle, SharedState};
+use crate::state::{ConfState, Lifecycle, ServerState, SharedState};
 use crate::tools::Tools;
 
 /// The local PostgreSQL instance. Clones are cheap and share all state.
@@ -71,6 +71,7 @@ pub(crate) struct Inner {
     pub fitting_roles: Arc<tokio::sync::Mutex<()>>,
 
     // The state that several modules share, by lifetime.
+    pub server: Guarded<ServerState>,
     pub shared: Guarded<SharedState>,
 
     pub conf: Guarded<ConfState>,
@@ -158,6 +159,7 @@ impl Postgres {
             sync_names_writers: Arc::default(),
             resuming_post_bootstrap: Arc::default(),
             fitting_roles: Arc::default(),
+            server: Guarded::default(),
             shared: Guarded::default(),
 
             conf: Guarded::default(),
@@ -210,21 +212,7 @@ impl Postgres {
         if pid(&self.0.postmaster.borrow()) == pid(&postmaster) {
             return;
         }
-        self.0.shared.with(|shared| {
-            shared.version = Default::default();
-            shared.binary = Default::default();
-            shared.timeline = Default::default();
-            shared.fingerprint = Default::default();
-            shared.history = Default::default();
-            shared.replay = Default::default();
-            shared.receiver = Default::default();
-            shared.recovery_cache = Default::default();
-            shared.may_be_promoting = Default::default();
-            shared.diverged_standbys_shut_out = Default::default();
-            shared.leader_name = Default::default();
-            shared.slots = Default::default();
-            shared.slot_copies = Default::default();
-        });
+        self.0.server.set(ServerState::default());
         self.0.postmaster.send_replace(postmaster);
     }
 

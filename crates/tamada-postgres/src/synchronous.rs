@@ -47,7 +47,7 @@ impl Postgres {
         let text = names.text(self.major());
         // A diverged standby would confirm commits that it does not have.
         let may_admit_diverged =
-            !text.is_empty() && !self.0.shared.with(|server| server.diverged_standbys_shut_out.initialized());
+            !text.is_empty() && !self.0.server.with(|server| server.diverged_standbys_shut_out.initialized());
         if may_admit_diverged && !self.heartbeat_row("SELECT pg_catalog.pg_is_in_recovery()").await?.boolean(0) {
             self.try_shut_out_diverged_standbys().await?;
         }

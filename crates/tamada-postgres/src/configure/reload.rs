@@ -219,7 +219,7 @@ impl Postgres {
             .signal(Signal::HUP)
             .map_err(PgError::file("reloading the server in", &path))?;
         self.0.conf.with(|conf| (conf.reload.loaded, conf.reload.reload_needed) = (files, false));
-        self.0.shared.with(|server| server.recovery_cache = Default::default());
+        self.0.server.with(|server| server.recovery_cache = Default::default());
         Ok(())
     }
 }

@@ -52,7 +52,7 @@ impl Postgres {
     /// Whether consumers of failover slots wait for the standbys when this server is the primary.
     pub(crate) fn holds_consumers(&self) -> bool {
         self.config().manage_synchronized_standby_slots
-            && self.0.shared.with(|server| server.version).is_some_and(is_supported)
+            && self.0.server.with(|server| server.version).is_some_and(is_supported)
     }
 }
 

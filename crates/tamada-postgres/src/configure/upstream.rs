@@ -142,7 +142,7 @@ impl Postgres {
             };
         }
         let Some(active_settings) = self.active_settings(times).await else { return RecoveryMatch::Same };
-        let receiver = self.0.shared.with(|server| server.receiver.clone());
+        let receiver = self.0.server.with(|server| server.receiver.clone());
         let mut verdict = compare(&wanted.parameters, &active_settings, receiver.as_ref(), self.major());
         if verdict == RecoveryMatch::Same
             && !(passwords_match && self.0.lifecycle.with(|lifecycle| lifecycle.callback_called))
@@ -178,7 +178,7 @@ impl Postgres {
     /// the caller then assumes a match rather than restart on a guess.
     async fn active_settings(&self, times: Vec<Option<SystemTime>>) -> Option<ActiveSettings> {
         let key = CacheKey { files: times, postmaster: self.postmaster()?.pid };
-        let cached = self.0.shared.with(|server| {
+        let cached = self.0.server.with(|server| {
             let cache = &server.recovery_cache;
             (cache.key.as_ref() == Some(&key)).then(|| cache.active_settings.clone())
         });
@@ -196,7 +196,7 @@ impl Postgres {
                 return None;
             }
         };
-        self.0.shared.with(|server| {
+        self.0.server.with(|server| {
             server.recovery_cache = RecoveryCache { key: Some(key), active_settings: active_settings.clone() }
         });
         Some(active_settings)
@@ -257,7 +257,7 @@ impl Postgres {
             return Err(error);
         }
         self.signal_reload().await?;
-        self.0.shared.with(|server| {
+        self.0.server.with(|server| {
             // The receiver still shows the old upstream; the next probe shows the new one.
             server.receiver = None;
             server.slot_copies.proofs.discard_proofs();

@@ -46,7 +46,7 @@ impl Postgres {
     /// Otherwise a standby that has replayed everything and hangs on an unreachable archive (after a site-wide power
     /// failure, say) would seem to be replaying forever, and its position would never count in the leader race.
     pub(crate) async fn check_local_wal(&self, standby: &mut Standby, now: Mono) {
-        let is_stalled = self.0.shared.with(|server| server.replay.is_stalled(standby, now));
+        let is_stalled = self.0.server.with(|server| server.replay.is_stalled(standby, now));
         if is_stalled && self.is_end_of_wal(standby.replayed.unwrap_or_default()).await.unwrap_or(false) {
             standby.local_wal = LocalWal::Replayed;
         }

@@ -139,7 +139,7 @@ impl Postgres {
 
     /// The order matters: after the switch, a diverged standby may have been sent more than it has flushed.
     pub(crate) async fn try_shut_out_diverged_standbys(&self) -> Result<(), PgError> {
-        let once = self.0.shared.with(|server| server.diverged_standbys_shut_out.clone());
+        let once = self.0.server.with(|server| server.diverged_standbys_shut_out.clone());
         let attempt = || async {
             self.terminate_diverged_walsenders().await?;
             self.switch_promotion_segment().await

@@ -103,7 +103,7 @@ impl Postgres {
         let postmaster = self.launch(&parameters, output, deadline, handle).await?;
         if !can_be_promoted {
             // SQL cannot tell the end of crash recovery from a promotion, and a needless WAL switch counts as lag.
-            self.0.shared.with(|server| server.diverged_standbys_shut_out = Arc::new(().into()));
+            self.0.server.with(|server| server.diverged_standbys_shut_out = Arc::new(().into()));
         }
         self.await_ready(&postmaster, deadline, handle).await
     }

@@ -73,9 +73,9 @@ impl Postgres {
     pub(crate) fn outdated_binary(&self) -> Option<(String, ChangedValue)> {
         let pid = self.postmaster()?.pid;
         // A server that has answered is past any wrapper's `exec`.
-        let running = self.0.shared.with(|server| server.version)?;
+        let running = self.0.server.with(|server| server.version)?;
         let link = table::executable(pid);
-        let (due, change) = self.0.shared.with(|server| {
+        let (due, change) = self.0.server.with(|server| {
             let binary = &mut server.binary;
             binary.record_link(link);
             (binary.begin_check(), binary.change(running))
@@ -85,7 +85,7 @@ impl Postgres {
             tokio::spawn(async move {
                 let installed = postgres.installed_program(link.as_deref().map(|link| (link, running)), known).await;
                 let is_same_server = postgres.postmaster().is_some_and(|postmaster| postmaster.pid == pid);
-                postgres.0.shared.with(|server| {
+                postgres.0.server.with(|server| {
                     if is_same_server && server.binary.link == link {
                         server.binary.installed = installed;
                         server.binary.next_check =
@@ -100,7 +100,7 @@ impl Postgres {
     /// The version of the running server, or else of the one that a start would run. The program is run once for each
     /// file that is installed. If that fails, the last known version stands.
     pub(crate) async fn release(&self) -> Option<PgVersion> {
-        let (running, known) = (self.0.shared.with(|server| server.version), self.0.program.get());
+        let (running, known) = (self.0.server.with(|server| server.version), self.0.program.get());
         if running.is_some() {
             return running;
         }

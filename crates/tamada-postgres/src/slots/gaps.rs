@@ -185,7 +185,7 @@ impl Postgres {
         if !self.0.consumers.with(|consumers| consumers.watch.was_standby) {
             return;
         }
-        let Some(history) = self.0.shared.with(|server| server.history.clone()) else { return };
+        let Some(history) = self.0.server.with(|server| server.history.clone()) else { return };
         self.0.consumers.with(|consumers| {
             for (name, start) in consumers.watch.begin(slots, &plan.logical, history.switch_points()) {
                 consumers.record.awaited.entry(name).or_insert(start);

@@ -73,7 +73,7 @@ impl Postgres {
     /// the user has made, and retain WAL forever.
     pub(super) fn record_permanent_slots(&self, plan: &SlotPlan) {
         let are_ours = self.major() >= PgMajor::of(17) && (self.holds_consumers() || !self.has_native_slot_sync());
-        let slots = self.0.shared.with(|server| server.slots.clone());
+        let slots = self.0.server.with(|server| server.slots.clone());
         let exists = |name: &String| {
             plan.failover_slots.contains(name)
                 || slots.as_ref().is_none_or(|slots| slots.iter().any(|slot| slot.name == *name))

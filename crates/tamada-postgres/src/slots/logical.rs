@@ -30,7 +30,7 @@ impl Postgres {
     /// One round of work on the permanent logical slots. Returns whether the HA cycle has new work: a created slot to
     /// publish, a gap to report, or a slot to copy.
     pub async fn sync_logical_slots(&self, plan: &SlotPlan) -> Result<bool, PgError> {
-        let existing = self.0.shared.with(|server| server.slots.clone());
+        let existing = self.0.server.with(|server| server.slots.clone());
         self.read_slot_record().await;
         let found_gap = self.watch_consumers(plan, existing.as_deref()).await?;
         self.end_abandoned_slot_sync().await?;
@@ -130,7 +130,7 @@ impl Postgres {
             }
             Err(error) => return Err(error),
         };
-        self.0.shared.with(|server| server.slots = None);
+        self.0.server.with(|server| server.slots = None);
         Ok(created)
     }
 

@@ -67,7 +67,7 @@ impl Postgres {
     /// nothing until TCP gives up.
     pub(super) async fn end_abandoned_slot_sync(&self) -> Result<(), PgError> {
         let receiver =
-            self.0.shared.with(|server| server.receiver.clone()).filter(|receiver| receiver.status == "streaming");
+            self.0.server.with(|server| server.receiver.clone()).filter(|receiver| receiver.status == "streaming");
         let Some(receiver) = receiver.filter(|_| self.has_native_slot_sync()) else { return Ok(()) };
         let checked = self.0.consumers.with(|consumers| consumers.native.checked_conninfo.clone());
         if checked.is_some_and(|checked| checked != receiver.conninfo) {
