@@ -82,7 +82,7 @@ impl Postgres {
     /// A stopped former primary gets the role `demoted`, so that it is not started as a primary automatically.
     pub(crate) async fn adopt_stopped(&self, recovery_configured: bool) {
         self.refresh_control(Deadline::after(TIMEOUT)).await;
-        let state = self.0.shared.with(|data| data.control.as_ref().map(|control| control.state));
+        let state = self.0.data.with(|data| data.control.as_ref().map(|control| control.state));
         let readable = state.is_some_and(|state| state != ControlState::Unknown);
         self.set_state(State::Stopped);
         self.set_role(match (readable, recovery_configured) {

@@ -74,7 +74,7 @@ impl Postgres {
     /// Only the IDs that it would take are reserved. A file after a gap would later be a standby's newest.
     pub(crate) async fn skip_foreign_timelines(&self) -> Result<(), PgError> {
         let foreign = self.0.cluster_history.with(|known| known.foreign.clone());
-        let recorded = self.0.shared.with(|data| data.timeline());
+        let recorded = self.0.data.with(|data| data.timeline());
         let Some(mut last) = recorded.filter(|_| !foreign.is_empty()) else { return Ok(()) };
         self.files_quick(move |config| {
             loop {

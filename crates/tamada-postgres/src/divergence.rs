@@ -195,11 +195,8 @@ impl Postgres {
 
     async fn position_in_control(&self, deadline: Deadline) -> Result<LocalPosition, PgError> {
         self.refresh_control(deadline).await;
-        let control = self
-            .0
-            .shared
-            .with(|data| data.control.clone())
-            .ok_or_else(|| impossible("pg_control could not be read"))?;
+        let control =
+            self.0.data.with(|data| data.control.clone()).ok_or_else(|| impossible("pg_control could not be read"))?;
         let recovered = control.min_recovery_end_timeline.filter(|_| !control.min_recovery_end.is_zero());
         let standby = matches!(control.state, ControlState::ShutDownInRecovery | ControlState::InArchiveRecovery);
         match (control.state, recovered) {
@@ -381,7 +378,7 @@ impl Postgres {
         let mut replication = replication?;
         let identity = replication_commands::identify(&mut replication).await?;
         if let Some((ours, theirs)) =
-            self.0.shared.with(|data| data.system_id).zip(identity.system_id).filter(|(ours, theirs)| ours != theirs)
+            self.0.data.with(|data| data.system_id).zip(identity.system_id).filter(|(ours, theirs)| ours != theirs)
         {
             return Err(impossible(&format!("system ID mismatch: the leader has {theirs}, this member has {ours}")));
         }

@@ -167,8 +167,7 @@ impl Postgres {
     /// Called by each probe. It reads the disk only after the agent's or a standby's start, and after WAL was kept.
     pub(crate) fn archive_kept_wal_in_background(&self, probe: &Probe) {
         self.keep_wal_of_standby(probe);
-        if self.0.shared.with(|data| data.system_id).is_none()
-            || self.0.kept_wal.is_checked.swap(true, Ordering::Relaxed)
+        if self.0.data.with(|data| data.system_id).is_none() || self.0.kept_wal.is_checked.swap(true, Ordering::Relaxed)
         {
             return;
         }
@@ -183,7 +182,7 @@ impl Postgres {
 
     /// The WAL of another cluster, such as the one before a major upgrade, must not reach this one's archive.
     fn kept_wal_places(&self) -> Vec<PathBuf> {
-        let Some(system_id) = self.0.shared.with(|data| data.system_id) else { return Vec::new() };
+        let Some(system_id) = self.0.data.with(|data| data.system_id) else { return Vec::new() };
         self.0.markers.paths("unarchived").map(|path| path.join(system_id.to_string())).collect()
     }
 

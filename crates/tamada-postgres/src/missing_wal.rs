@@ -69,13 +69,13 @@ impl Postgres {
     /// Records that this upstream has removed the next WAL. Returns whether the repository is tried from now on.
     pub(crate) async fn record_missing_wal(&self, primary_conninfo: &str) -> bool {
         let refused = self.postmaster().map(|postmaster| (postmaster.pid, primary_conninfo.to_owned()));
-        self.0.shared.with(|data| data.missing_wal.refused = refused);
+        self.0.data.with(|data| data.missing_wal.refused = refused);
         self.update_flag().await == Some(true)
     }
 
     /// Also ends a read of the repository that is under way.
     pub(crate) async fn leave_repository(&self) {
-        self.0.shared.with(|data| data.missing_wal.refused = None);
+        self.0.data.with(|data| data.missing_wal.refused = None);
         self.update_flag().await;
     }
 
@@ -85,7 +85,7 @@ impl Postgres {
         // A receiver has a timeline only after the first message from the upstream.
         if receiver.is_some_and(|receiver| receiver.timeline.is_some()) && !self.is_stuck() {
             self.0.has_unproven_clone.set(false);
-            self.0.shared.with(|data| data.missing_wal.refused = None);
+            self.0.data.with(|data| data.missing_wal.refused = None);
         }
         if self.flag_change().is_some() {
             let postgres = self.clone();
@@ -101,7 +101,7 @@ impl Postgres {
             (conf.recovery.get("primary_conninfo").cloned(), has_command)
         });
         let follower = upstream.filter(|_| self.role() == Role::Replica).map(|upstream| (pid, upstream));
-        self.0.shared.with(|data| {
+        self.0.data.with(|data| {
             let missing = &mut data.missing_wal;
             missing.refused.take_if(|refused| Some(&*refused) != follower.as_ref());
             let was_set = missing.flag.is_some_and(|(_, is_set)| is_set);
@@ -115,7 +115,7 @@ impl Postgres {
         let turn = tokio::time::timeout(TURN_TIMEOUT, self.0.changing_wal_flag.clone().lock_owned()).await.ok()?;
         let (postmaster, is_set) = self.flag_change()?;
         let postgres = self.clone();
-        let replayed = self.0.shared.with(|data| data.timeline());
+        let replayed = self.0.data.with(|data| data.timeline());
         let wal = replayed.zip(self.segment_size().and_then(SegmentSize::new));
         // The thread records the result itself, because it may outlast the timeout.
         let changed = self.files_quick(move |config| {
@@ -129,7 +129,7 @@ impl Postgres {
                 Err(error) if is_set || error.kind() != io::ErrorKind::NotFound => {
                     return Err(PgError::file("updating", &path)(error));
                 }
-                Ok(()) | Err(_) => postgres.0.shared.with(|data| data.missing_wal.flag = Some((postmaster, is_set))),
+                Ok(()) | Err(_) => postgres.0.data.with(|data| data.missing_wal.flag = Some((postmaster, is_set))),
             }
             Ok(())
         });

@@ -122,7 +122,7 @@ impl Postgres {
             callback_called,
             can_rewind,
             standstill,
-            discarded: self.0.shared.with(|data| data.discarded),
+            discarded: self.0.data.with(|data| data.discarded),
             copied_slots,
             former_name,
             upgrade,
@@ -181,7 +181,7 @@ impl Postgres {
         let fresh = postmaster.is_none();
         // These stages rename `pg_control`.
         let is_in_flux = self.0.upgrade.is_at(UpgradeStage::Building) || self.0.upgrade.is_at(UpgradeStage::Exchanging);
-        if !is_in_flux && (fresh || self.0.shared.with(|data| data.control.is_none())) {
+        if !is_in_flux && (fresh || self.0.data.with(|data| data.control.is_none())) {
             self.refresh_control(deadline).await;
         }
         // After a crash, the file describes the previous postmaster until the new one replaces it.
@@ -189,7 +189,7 @@ impl Postgres {
         let status = pid_file.map_or(Status::Unknown, |file| file.status);
         let newest_timeline = self.newest_in_files(deadline).await;
         let restores = self.config().bootstrap.method.as_ref().is_some_and(|(_, it)| crate::job::is_built_in(it));
-        let (system_id, control) = self.0.shared.with(|data| (data.system_id, data.control.clone()));
+        let (system_id, control) = self.0.data.with(|data| (data.system_id, data.control.clone()));
         // If another member has restored the cluster meanwhile, this data is replaced: the repository has all of it.
         let was_interrupted = restores
             && self.0.lifecycle.with(|lifecycle| lifecycle.adopted_unfinished_bootstrap)
@@ -213,7 +213,7 @@ impl Postgres {
     }
 
     async fn newest_in_files(&self, deadline: Deadline) -> Option<Timeline> {
-        let from = self.0.shared.with(|data| data.timeline())?;
+        let from = self.0.data.with(|data| data.timeline())?;
         let data_dir = self.data_dir();
         self.0.disk.probes.run(deadline.left() / 2, move || history::newest(&data_dir, from)).await.ok()
     }
@@ -296,13 +296,13 @@ impl Postgres {
             return;
         }
         let input = self.control_input(deadline).await;
-        if input.is_some() && self.0.shared.with(|data| data.control.is_some() && data.control_input == input) {
+        if input.is_some() && self.0.data.with(|data| data.control.is_some() && data.control_input == input) {
             return;
         }
         match control::run_pg_controldata(self.tools(), &self.data_dir(), deadline.left()).await {
             Ok(output) => {
                 let is_unchanged = input.is_some() && input == self.control_input(deadline).await;
-                self.0.shared.with(|data| {
+                self.0.data.with(|data| {
                     data.system_id = output.system_id;
                     data.control = Some(output.control);
                     data.control_input = input.filter(|_| is_unchanged);
@@ -310,7 +310,7 @@ impl Postgres {
             }
             Err(error) => {
                 tracing::error!("Error when calling pg_controldata: {}", error.with_causes());
-                self.0.shared.with(|data| data.control = None);
+                self.0.data.with(|data| data.control = None);
             }
         }
     }
@@ -492,7 +492,7 @@ impl Postgres {
         }
         let suited = self
             .0
-            .shared
+            .data
             .with(|data| data.control.as_ref().is_some_and(|control| control.wal_log_hints || control.checksums));
         suited && self.rewind_works(deadline).await
     }

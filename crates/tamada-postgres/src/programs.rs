@@ -17,7 +17,7 @@ impl Postgres {
 
     /// Records what `PG_VERSION` says.
     pub(crate) fn set_data_major(&self, major: Option<PgMajor>) {
-        self.0.shared.with(|data| data.major = major);
+        self.0.data.with(|data| data.major = major);
         self.use_programs(major);
     }
 

@@ -127,7 +127,7 @@ impl Postgres {
     }
 
     fn latest_timeline(&self) -> Option<Timeline> {
-        let checkpointed = self.0.shared.with(|data| data.control.as_ref()?.checkpoint_timeline);
+        let checkpointed = self.0.data.with(|data| data.control.as_ref()?.checkpoint_timeline);
         self.0
             .server
             .with(|server| server.timeline.max(server.fingerprint.map(|origin| origin.timeline)))

@@ -3,6 +3,7 @@
 //! | State | Replaced whole |
 //! |---|---|
 //! | [`ServerState`] | when the postmaster changes |
+//! | [`DataState`] | when the data directory is found empty, and before and after a job replaces it |
 //! | [`ConfState`], [`Lifecycle`] | never |
 //!
 //! A new field goes where it must be dropped, and then needs no reset of its own. What is set before a launch, or before
@@ -59,7 +60,29 @@ pub(crate) struct ServerState {
     pub slot_copies: SlotCopies,
 }
 
-impl SharedState {
+/// What is known about the contents of the data directory. It may also be dropped while they stay, as when a volume is
+/// absent for a moment, so nothing here may be needed to keep the data safe.
+#[derive(Default)]
+pub(crate) struct DataState {
+    /// From `PG_VERSION`.
+    pub major: Option<PgMajor>,
+    /// From `pg_control`. If stale, a wrong system identifier is published.
+    pub system_id: Option<SystemId>,
+    /// The last output of pg_controldata; refreshed by every probe while no postmaster runs.
+    pub control: Option<Control>,
+    /// The major version of the programs and the content of `pg_control` that gave this output.
+    pub control_input: Option<(PgMajor, Vec<u8>)>,
+    /// The WAL that the last rewind discarded. If stale, an old loss is reported again.
+    pub discarded: Option<Discarded>,
+    /// Replaced when the replay position moves. If stale, a standby is reported as unable to catch up.
+    pub standstill: StandstillWatch,
+    /// If stale, a failover waits for the backup repository.
+    pub missing_wal: MissingWal,
+    /// The timeline that the standby targeted when this agent last started it.
+    pub newest_history_at_start: Option<Timeline>,
+}
+
+impl DataState {
     /// The timeline in `pg_control`.
     pub fn timeline(&self) -> Option<Timeline> {
         self.control.as_ref()?.timeline()
@@ -182,22 +205,6 @@ impl Default for Lifecycle {
 /// The state that is still reset field by field.
 #[derive(Default)]
 pub(crate) struct SharedState {
-    /// From `PG_VERSION`.
-    pub major: Option<PgMajor>,
-    /// From `pg_control`. If stale, a wrong system identifier is published.
-    pub system_id: Option<SystemId>,
-    /// The last output of pg_controldata; refreshed by every probe while no postmaster runs.
-    pub control: Option<Control>,
-    /// The major version of the programs and the content of `pg_control` that gave this output.
-    pub control_input: Option<(PgMajor, Vec<u8>)>,
-    /// The WAL that the last rewind discarded. If stale, an old loss is reported again.
-    pub discarded: Option<Discarded>,
-    /// Replaced when the replay position moves. If stale, a standby is reported as unable to catch up.
-    pub standstill: StandstillWatch,
-    /// If stale, a failover waits for the backup repository.
-    pub missing_wal: MissingWal,
-    /// The timeline that the standby targeted when this agent last started it.
-    pub newest_history_at_start: Option<Timeline>,
     /// Suppresses callbacks.
     pub is_running: bool,
     /// Set when a custom method has finished.

@@ -22,7 +22,7 @@ use crate::process::binary::Installed;
 use crate::process::postmaster::Postmaster;
 use crate::process::tool_run::CurrentRun;
 use crate::slots::Consumers;
-use crate::state::{ConfState, Lifecycle, ServerState, SharedState};
+use crate::state::{ConfState, DataState, Lifecycle, ServerState, SharedState};
 use crate::tools::Tools;
 
 /// The local PostgreSQL instance. Clones are cheap and share all state.
@@ -72,8 +72,8 @@ pub(crate) struct Inner {
 
     // The state that several modules share, by lifetime.
     pub server: Guarded<ServerState>,
+    pub data: Guarded<DataState>,
     pub shared: Guarded<SharedState>,
-
     pub conf: Guarded<ConfState>,
     pub lifecycle: Guarded<Lifecycle>,
 
@@ -160,8 +160,8 @@ impl Postgres {
             resuming_post_bootstrap: Arc::default(),
             fitting_roles: Arc::default(),
             server: Guarded::default(),
+            data: Guarded::default(),
             shared: Guarded::default(),
-
             conf: Guarded::default(),
             lifecycle: Guarded::default(),
             addresses: Guarded::new(Addresses::new(&config, sockets(&config))),
@@ -199,7 +199,7 @@ impl Postgres {
 
     /// The major version of the data directory, or else that of the programs.
     pub(crate) fn major(&self) -> PgMajor {
-        self.0.shared.with(|data| data.major).unwrap_or_else(|| self.tools().major())
+        self.0.data.with(|data| data.major).unwrap_or_else(|| self.tools().major())
     }
 
     /// The known postmaster, if it is still running.
@@ -218,16 +218,7 @@ impl Postgres {
 
     /// Drops what is known about a data directory that is gone or about to be replaced.
     pub(crate) fn forget_data(&self) {
-        self.0.shared.with(|shared| {
-            shared.major = Default::default();
-            shared.system_id = Default::default();
-            shared.control = Default::default();
-            shared.control_input = Default::default();
-            shared.discarded = Default::default();
-            shared.standstill = Default::default();
-            shared.missing_wal = Default::default();
-            shared.newest_history_at_start = Default::default();
-        });
+        self.0.data.set(DataState::default());
     }
 
     /// Resolves when the running postmaster exits, even if another process started it. Never resolves if none runs.

@@ -95,7 +95,7 @@ impl Postgres {
     }
 
     pub(crate) fn forget_standstill(&self) {
-        self.0.shared.with(|data| data.standstill = StandstillWatch::default());
+        self.0.data.with(|data| data.standstill = StandstillWatch::default());
     }
 
     /// Call this after each start of a standby.
@@ -105,12 +105,12 @@ impl Postgres {
             _ => None,
         });
         let error = quote.filter(|quote| UNRECOVERABLE.iter().any(|text| quote.contains(text)));
-        self.0.shared.with(|data| data.standstill.start_error = error);
+        self.0.data.with(|data| data.standstill.start_error = error);
     }
 
     fn finding(&self) -> Option<Standstill> {
         let pid = self.postmaster().map(|postmaster| postmaster.pid);
-        self.0.shared.with(|data| match pid {
+        self.0.data.with(|data| match pid {
             Some(pid) => data.standstill.wait.as_ref().filter(|wait| wait.postmaster == pid)?.finding.clone(),
             None => data.standstill.start_error.clone().map(|error| Standstill::Stuck(Stuck::CannotRecover { error })),
         })
@@ -120,7 +120,7 @@ impl Postgres {
     pub(crate) fn check_catch_up(&self, standby: &Standby, now: Mono) -> Option<Stuck> {
         // A receiver shows `streaming` also for the moment before its request is refused.
         let receives = standby.receiver.as_ref().is_some_and(|receiver| receiver.timeline.is_some());
-        self.0.shared.with(|data| data.standstill.wait.take_if(|wait| receives && !wait.is_stuck()));
+        self.0.data.with(|data| data.standstill.wait.take_if(|wait| receives && !wait.is_stuck()));
         let streams = standby.receiver.as_ref().is_some_and(|receiver| receiver.status == "streaming");
         let next = standby.received.max(standby.replayed).zip(standby.timeline).filter(|_| !streams || self.is_stuck());
         if let Some((since, (position, timeline))) = self.due_check(standby.replayed, now).zip(next) {
@@ -165,13 +165,13 @@ impl Postgres {
     }
 
     pub(crate) fn segment_size(&self) -> Option<u64> {
-        self.0.shared.with(|data| data.segment_size())
+        self.0.data.with(|data| data.segment_size())
     }
 
     /// Notes the position. If a check is due, returns since when the recovery has been there.
     fn due_check(&self, position: Option<Lsn>, now: Mono) -> Option<Mono> {
         let postmaster = self.postmaster()?.pid;
-        self.0.shared.with(|data| {
+        self.0.data.with(|data| {
             let wait = &mut data.standstill.wait;
             wait.take_if(|wait| (wait.postmaster, wait.position) != (postmaster, position));
             let wait = wait.get_or_insert(Wait {
@@ -246,7 +246,7 @@ impl Postgres {
                 Err(error) => (Some(waiting(WalSource::Fails(error.with_causes()))), false),
             },
         };
-        self.0.shared.with(|data| {
+        self.0.data.with(|data| {
             let wait = data.standstill.wait.as_mut().filter(|wait| wait.since == since);
             if let Some(wait) = wait.filter(|wait| is_conclusive || !wait.is_stuck()) {
                 wait.finding = finding;

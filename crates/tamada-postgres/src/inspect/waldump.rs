@@ -101,7 +101,7 @@ async fn record(postgres: &Postgres, timeline: Timeline, lsn: Lsn) -> Option<Rec
 pub(crate) async fn checkpoint_end(postgres: &Postgres, timeline: Timeline, lsn: Lsn) -> Option<Lsn> {
     let output = dump(postgres, timeline, lsn, 2).await.ok().filter(|output| output.code >= 0)?;
     let records: Vec<Record> = output.stdout.lines().filter_map(parse).collect();
-    let page = postgres.0.shared.with(|data| data.control.as_ref().and_then(control::page_size));
+    let page = postgres.0.data.with(|data| data.control.as_ref().and_then(control::page_size));
     match (records.as_slice(), page.zip(postgres.segment_size())) {
         ([only], Some((page, segment))) if only.lsn == lsn => Some(only.aligned_end(page, segment)),
         _ => {

@@ -67,7 +67,7 @@ impl Postgres {
     /// A member without an upstream that has crashed, or was stopped by an earlier agent, may be promoted in a moment.
     /// Its start is not delayed: the WAL is kept when it gets an upstream.
     pub(super) async fn save_wal_of_former_primary(&self, has_upstream: bool, was_demoted: bool, handle: &JobHandle) {
-        let Some(state) = self.0.shared.with(|data| data.control.as_ref().map(|control| control.state)) else { return };
+        let Some(state) = self.0.data.with(|data| data.control.as_ref().map(|control| control.state)) else { return };
         let is_clean = state == ControlState::ShutDown;
         if is_clean && was_demoted || has_upstream && (is_clean || state.is_dirty_primary()) {
             // The start notices a cancellation itself, and the search of the standby reports an unreadable status.
@@ -84,7 +84,7 @@ impl Postgres {
     pub(super) async fn archive_last_segment(&self, handle: &JobHandle) {
         self.refresh_control(Deadline::after(CONTROL_TIMEOUT)).await;
         let control =
-            self.0.shared.with(|data| data.control.clone()).filter(|control| control.state == ControlState::ShutDown);
+            self.0.data.with(|data| data.control.clone()).filter(|control| control.state == ControlState::ShutDown);
         let segment = control.and_then(|control| {
             let place = SegmentPosition::at(control.checkpoint, control::segment_size(&control)?)?;
             Some(place.file_name(control.checkpoint_timeline?))

@@ -57,7 +57,7 @@ impl Postgres {
             tracing::info!(" stdout={}", output.stdout.trim());
             tracing::info!(" stderr={}", output.stderr.trim());
         }
-        self.0.shared.with(|data| data.control = None);
+        self.0.data.with(|data| data.control = None);
         // The exit code is only logged. The core decides by the state in `pg_control`.
         Ok(JobEnd::Done)
     }

@@ -25,7 +25,7 @@ impl Postgres {
     }
 
     pub(super) fn report_discarded_wal(&self, discarded: Option<Discarded>) {
-        self.0.shared.with(|data| data.discarded = discarded);
+        self.0.data.with(|data| data.discarded = discarded);
         match discarded {
             Some(Discarded { transactions: Some(0), timeline, .. }) => {
                 tracing::info!("the discarded WAL of timeline {timeline} contains no commits");

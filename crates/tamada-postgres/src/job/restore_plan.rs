@@ -43,7 +43,7 @@ impl Postgres {
         of_primary: Vec<(String, PathBuf)>,
     ) -> Result<PreparedRestore, PgError> {
         let (manifest, archived) = self.read_backup(plan).await?;
-        let of_data = self.0.shared.with(|data| data.major);
+        let of_data = self.0.data.with(|data| data.major);
         self.use_programs(of_data.or(manifest.major));
         let is_ancestor = self.descends_from(manifest.start.into()).await;
         let timeline = plan.timeline;

@@ -124,7 +124,7 @@ impl Postgres {
         self.restore_host_files().await?;
         let done = done?;
         let segment_size = self.segment_size();
-        self.0.shared.with(|data| data.control = None);
+        self.0.data.with(|data| data.control = None);
         if let Err(error) = done {
             return Ok(self.classify_failure(&from, upstream, &error.with_causes()).await);
         }
@@ -199,7 +199,7 @@ impl Postgres {
     /// and timeline 1 is never compared, so it would later be mixed with another leader's WAL.
     async fn last_shutdown(&self) -> LastShutdown {
         self.refresh_control(Deadline::after(CONTROL_TIMEOUT)).await;
-        let state = self.0.shared.with(|data| data.control.as_ref().map(|control| control.state));
+        let state = self.0.data.with(|data| data.control.as_ref().map(|control| control.state));
         let copied = self.files(|config| Ok(config.data_dir.join("backup_label").exists())).await;
         match state {
             Some(ControlState::ShutDown | ControlState::ShutDownInRecovery) => LastShutdown::Clean,

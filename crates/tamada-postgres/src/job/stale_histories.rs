@@ -34,7 +34,7 @@ impl Postgres {
 
     /// Does nothing during a custom bootstrap, where the operator chooses the recovery target.
     pub(super) async fn put_histories_aside_for_start(&self) -> Result<(), PgError> {
-        let end = self.0.shared.with(|data| data.control.as_ref().and_then(end_for_start));
+        let end = self.0.data.with(|data| data.control.as_ref().and_then(end_for_start));
         let Some(end) = end.filter(|_| self.custom_start().is_none()) else { return Ok(()) };
         let beyond = self.beyond_last_fork(end).await.unwrap_or_else(|error| {
             tracing::warn!("cannot find the end of the local WAL: {}", error.with_causes());

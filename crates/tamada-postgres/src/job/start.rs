@@ -97,7 +97,7 @@ impl Postgres {
             self.remove_partial_fork_segments().await?;
             self.put_histories_aside_for_start().await?;
             let newest = self.newest_history().await;
-            self.0.shared.with(|data| data.newest_history_at_start = newest);
+            self.0.data.with(|data| data.newest_history_at_start = newest);
         }
         let can_be_promoted = self.files(|config| Ok(data_dir::recovery_configured(&config.data_dir))).await?;
         let postmaster = self.launch(&parameters, output, deadline, handle).await?;
@@ -158,7 +158,7 @@ impl Postgres {
         if !role.is_primary() {
             self.refresh_control(Deadline::after(MINUTE)).await;
             let major = self.major();
-            let control_data = self.0.shared.with(|data| data.control.clone());
+            let control_data = self.0.data.with(|data| data.control.clone());
             if let Some(control_data) = control_data {
                 let pending = raise_to_minimums(&mut parameters, &control_data, major);
                 self.0.conf.with(|conf| conf.pending_restart = pending);

@@ -247,7 +247,7 @@ impl Postgres {
     /// Where a cleanly stopped primary's WAL ends.
     async fn shutdown_position(&self) -> Option<ShutdownPosition> {
         self.refresh_control(Deadline::after(READ_TIMEOUT)).await;
-        let control = self.0.shared.with(|data| data.control.clone())?;
+        let control = self.0.data.with(|data| data.control.clone())?;
         waldump::shutdown_position(self, &control).await
     }
 }

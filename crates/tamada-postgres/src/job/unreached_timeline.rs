@@ -105,13 +105,13 @@ impl Postgres {
     pub(crate) async fn may_target_skipped_timeline(&self, replayed: WalPoint, leader: &Lineage) -> bool {
         let mut later = self.timelines_after(replayed, leader.timeline()).await;
         let has_leaders_file = later.pop().is_some_and(|last| last.timeline() == leader.timeline());
-        let at_start = self.0.shared.with(|data| data.newest_history_at_start);
+        let at_start = self.0.data.with(|data| data.newest_history_at_start);
         let is_skipped = |timeline: Timeline| Some(timeline) >= at_start && leader.span(timeline).is_none();
         has_leaders_file && later.iter().map(Lineage::timeline).any(is_skipped)
     }
 
     pub(super) async fn newest_history(&self) -> Option<Timeline> {
-        let recorded = self.0.shared.with(|data| data.timeline())?;
+        let recorded = self.0.data.with(|data| data.timeline())?;
         self.files_quick(move |config| Ok(history::newest(&config.data_dir, recorded))).await.ok()
     }
 

@@ -231,7 +231,7 @@ impl Postgres {
     }
 
     fn require_own_stanza(&self, stanza: String, theirs: SystemId) -> Result<(), TrialError> {
-        let is_foreign = self.0.shared.with(|data| data.system_id).is_some_and(|ours| ours != theirs);
+        let is_foreign = self.0.data.with(|data| data.system_id).is_some_and(|ours| ours != theirs);
         if is_foreign { Err(TrialError::OtherCluster { stanza, theirs }) } else { Ok(()) }
     }
 
