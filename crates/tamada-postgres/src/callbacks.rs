@@ -86,7 +86,7 @@ impl Postgres {
 impl Postgres {
     /// Records that a callback event occurred. Returns `false` during a bootstrap, when callbacks are suppressed.
     fn record_callback(&self, callback: Callback) -> bool {
-        let is_allowed = !self.0.shared.with(|bootstrap| bootstrap.is_running);
+        let is_allowed = !self.0.bootstrap.with(|bootstrap| bootstrap.is_running);
         match callback {
             Callback::OnStart | Callback::OnStop | Callback::OnRestart | Callback::OnRoleChange => {
                 self.0.lifecycle.with(|lifecycle| lifecycle.callback_called |= is_allowed);

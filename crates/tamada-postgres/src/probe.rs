@@ -126,7 +126,7 @@ impl Postgres {
             copied_slots,
             former_name,
             upgrade,
-            stopped_recovery: self.0.shared.with(|bootstrap| bootstrap.stopped_recovery.clone()),
+            stopped_recovery: self.0.bootstrap.with(|bootstrap| bootstrap.stopped_recovery.clone()),
         }
     }
 

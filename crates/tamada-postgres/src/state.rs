@@ -4,10 +4,14 @@
 //! |---|---|
 //! | [`ServerState`] | when the postmaster changes |
 //! | [`DataState`] | when the data directory is found empty, and before and after a job replaces it |
+//! | [`BootstrapState`] | when a bootstrap ends or is abandoned |
 //! | [`ConfState`], [`Lifecycle`] | never |
 //!
 //! A new field goes where it must be dropped, and then needs no reset of its own. What is set before a launch, or before
 //! a copy, belongs to neither the server nor the data. A field's comment says what a stale value would cause.
+
+#[cfg(test)]
+mod tests;
 
 use std::sync::Arc;
 
@@ -91,6 +95,17 @@ impl DataState {
     pub fn segment_size(&self) -> Option<u64> {
         self.control.as_ref().and_then(control::segment_size)
     }
+}
+
+/// One bootstrap, from the start of its job to the end of `post_bootstrap`.
+#[derive(Default)]
+pub(crate) struct BootstrapState {
+    /// Suppresses callbacks.
+    pub is_running: bool,
+    /// Set when a custom method has finished.
+    pub custom: Option<CustomBootstrap>,
+    /// Set while a custom bootstrap waits for the operator.
+    pub stopped_recovery: Option<StoppedRecovery>,
 }
 
 /// How the server is started during a custom bootstrap.
@@ -200,15 +215,4 @@ impl Default for Lifecycle {
             adopted_unfinished_bootstrap: false,
         }
     }
-}
-
-/// The state that is still reset field by field.
-#[derive(Default)]
-pub(crate) struct SharedState {
-    /// Suppresses callbacks.
-    pub is_running: bool,
-    /// Set when a custom method has finished.
-    pub custom: Option<CustomBootstrap>,
-    /// Set while a custom bootstrap waits for the operator.
-    pub stopped_recovery: Option<StoppedRecovery>,
 }

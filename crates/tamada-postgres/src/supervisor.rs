@@ -22,7 +22,7 @@ use crate::process::binary::Installed;
 use crate::process::postmaster::Postmaster;
 use crate::process::tool_run::CurrentRun;
 use crate::slots::Consumers;
-use crate::state::{ConfState, DataState, Lifecycle, ServerState, SharedState};
+use crate::state::{BootstrapState, ConfState, DataState, Lifecycle, ServerState};
 use crate::tools::Tools;
 
 /// The local PostgreSQL instance. Clones are cheap and share all state.
@@ -73,7 +73,7 @@ pub(crate) struct Inner {
     // The state that several modules share, by lifetime.
     pub server: Guarded<ServerState>,
     pub data: Guarded<DataState>,
-    pub shared: Guarded<SharedState>,
+    pub bootstrap: Guarded<BootstrapState>,
     pub conf: Guarded<ConfState>,
     pub lifecycle: Guarded<Lifecycle>,
 
@@ -161,7 +161,7 @@ impl Postgres {
             fitting_roles: Arc::default(),
             server: Guarded::default(),
             data: Guarded::default(),
-            shared: Guarded::default(),
+            bootstrap: Guarded::default(),
             conf: Guarded::default(),
             lifecycle: Guarded::default(),
             addresses: Guarded::new(Addresses::new(&config, sockets(&config))),

@@ -21,7 +21,7 @@ use crate::{PgError, Postgres, bootstrap_record};
 
 impl Postgres {
     pub(super) async fn bootstrap(&self, handle: &JobHandle) -> Outcome {
-        self.0.shared.with(|bootstrap| bootstrap.is_running = true);
+        self.0.bootstrap.with(|bootstrap| bootstrap.is_running = true);
         if self.config().bootstrap.method.is_some() {
             self.0.copy_layout.set(None);
             let end = self.custom_bootstrap(handle).await?;

@@ -58,9 +58,9 @@ impl Postgres {
                 RecoveryEnd::EndOfWal | RecoveryEnd::TargetBeforeBackupEnd => tracing::error!("{cause}"),
             }
             let hint = hint(&self.config(), name, section, end);
-            self.0.shared.with(|bootstrap| bootstrap.stopped_recovery = Some(StoppedRecovery { cause, hint }));
+            self.0.bootstrap.with(|bootstrap| bootstrap.stopped_recovery = Some(StoppedRecovery { cause, hint }));
             let decision = self.await_decision(section, end, handle).await;
-            self.0.shared.with(|bootstrap| bootstrap.stopped_recovery = None);
+            self.0.bootstrap.with(|bootstrap| bootstrap.stopped_recovery = None);
             if let Some(recovered) = decision? {
                 return Ok(recovered);
             }
@@ -155,7 +155,7 @@ impl Postgres {
             tracing::info!("recovering to the target once more, to promote there as requested");
         }
         self.files(move |config| auto_conf::append(config, &settings)).await?;
-        self.0.shared.with(|bootstrap| bootstrap.custom.iter_mut().for_each(|custom| custom.keeps_recovery = true));
+        self.0.bootstrap.with(|bootstrap| bootstrap.custom.iter_mut().for_each(|custom| custom.keeps_recovery = true));
         Ok(())
     }
 }

@@ -53,7 +53,7 @@ impl Postgres {
             let recovers = self.files(|config| Ok(data_dir::recovery_configured(&config.data_dir))).await?;
             let parameters = recovery_conf(&self.config(), &steps, self.major()).map(|conf| conf.parameters);
             self.0.conf.with(|conf| conf.recovery = parameters.unwrap_or_default());
-            self.0.shared.with(|bootstrap| bootstrap.custom = Some(start_options(&steps, recovers)));
+            self.0.bootstrap.with(|bootstrap| bootstrap.custom = Some(start_options(&steps, recovers)));
             if !recovers {
                 let (callback, state) = (Some(Callback::OnStart), State::BootstrapStarting);
                 let start = Start { role: Role::Primary, timeout: None, callback, state };

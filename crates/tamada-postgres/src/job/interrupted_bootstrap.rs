@@ -18,7 +18,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 impl Postgres {
     /// Called in every HA cycle that finds a primary whose `post_bootstrap` is pending. Never waits for the attempt.
     pub(crate) fn resume_post_bootstrap(&self) {
-        if self.0.shared.with(|bootstrap| bootstrap.is_running)
+        if self.0.bootstrap.with(|bootstrap| bootstrap.is_running)
             || self.0.conf.with(|conf| conf.reload.paused)
             || self.is_busy()
         {

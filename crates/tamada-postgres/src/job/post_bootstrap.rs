@@ -15,6 +15,7 @@ use crate::address::Protocol;
 use crate::configure::files;
 use crate::connect::StatementTimeout;
 use crate::pgpass;
+use crate::state::BootstrapState;
 use crate::{PgError, Postgres, bootstrap_record, roles};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -29,11 +30,7 @@ impl Postgres {
             tracing::error!("post_bootstrap: {}", error.with_causes());
         }
         done?;
-        self.0.shared.with(|shared| {
-            shared.is_running = Default::default();
-            shared.custom = Default::default();
-            shared.stopped_recovery = Default::default();
-        });
+        self.0.bootstrap.set(BootstrapState::default());
         Ok(JobEnd::Done)
     }
 
@@ -123,7 +120,7 @@ impl Postgres {
     /// Replaces the temporary rules with the real `pg_hba.conf`, and removes the recovery configuration.
     async fn finish_custom_bootstrap(&self, handle: &JobHandle) -> Result<(), PgError> {
         let logs_to_file = self.captures_recovery_log();
-        self.0.shared.with(|bootstrap| bootstrap.custom = None);
+        self.0.bootstrap.with(|bootstrap| bootstrap.custom = None);
         self.0.conf.with(|conf| conf.recovery.clear());
         self.warn_of_fixed_target();
         let config = self.config();

@@ -9,6 +9,7 @@ use super::stop::RunCallback;
 use super::{JobHandle, Outcome};
 use crate::Postgres;
 use crate::configure::files;
+use crate::state::BootstrapState;
 use crate::storage::Layout;
 
 impl Postgres {
@@ -34,11 +35,7 @@ impl Postgres {
         })
         .await?;
         self.data_is_gone();
-        self.0.shared.with(|shared| {
-            shared.is_running = Default::default();
-            shared.custom = Default::default();
-            shared.stopped_recovery = Default::default();
-        });
+        self.0.bootstrap.set(BootstrapState::default());
         Ok(JobEnd::Done)
     }
 

@@ -75,14 +75,14 @@ impl Postgres {
         let planned = handle.cancel.unless_cancelled(async { Ok(Box::pin(self.try_plan()).await) }).await;
         let obstacle = planned.as_ref().ok().and_then(|planned| planned.as_ref().err()).cloned();
         let before =
-            self.0.shared.with(|bootstrap| std::mem::replace(&mut bootstrap.stopped_recovery, obstacle.clone()));
+            self.0.bootstrap.with(|bootstrap| std::mem::replace(&mut bootstrap.stopped_recovery, obstacle.clone()));
         let Some(obstacle) = obstacle else { return planned.map(Result::ok) };
         if before.as_ref() != Some(&obstacle) {
             tracing::error!("{}", obstacle.cause);
             tracing::info!("Hint: {}", obstacle.hint);
         }
         if tokio::time::timeout(RETRY, handle.cancel.cancelled()).await.is_ok() {
-            self.0.shared.with(|bootstrap| bootstrap.stopped_recovery = None);
+            self.0.bootstrap.with(|bootstrap| bootstrap.stopped_recovery = None);
             return Err(PgError::Cancelled);
         }
         Ok(None)

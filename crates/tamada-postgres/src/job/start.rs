@@ -278,7 +278,7 @@ impl Postgres {
 
     /// `None` outside a custom bootstrap.
     pub(crate) fn custom_start(&self) -> Option<CustomBootstrap> {
-        self.0.shared.with(|bootstrap| bootstrap.custom)
+        self.0.bootstrap.with(|bootstrap| bootstrap.custom)
     }
 
     pub(super) fn captures_recovery_log(&self) -> bool {

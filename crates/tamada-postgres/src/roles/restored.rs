@@ -135,7 +135,7 @@ impl Postgres {
     pub(crate) fn converge_restored_roles(&self, live: &Live, leader: Option<Timeline>) {
         let follows = live.is_streaming() || live.standby().is_some_and(|it| leader.is_some() && it.timeline == leader);
         let is_primary = live.is_primary();
-        let is_in_transition = self.0.shared.with(|bootstrap| bootstrap.is_running)
+        let is_in_transition = self.0.bootstrap.with(|bootstrap| bootstrap.is_running)
             || self
                 .0
                 .lifecycle
