@@ -141,7 +141,7 @@ impl Postgres {
     async fn adopt_addresses(&self) {
         let config = self.config();
         let addresses = Addresses::new(&config, crate::supervisor::sockets(&config));
-        self.0.addresses.set(addresses);
+        self.0.connector.addresses.set(addresses);
     }
 
     async fn adopt_live_server(&self, live: &Live) {

@@ -42,7 +42,8 @@ impl Postgres {
     }
 
     async fn connect_for_citus_setup(&self, database: Option<&str>) -> Result<Client, PgError> {
-        let mut client = self.connect_to_database("citus setup", StatementTimeout::Unlimited, database).await?;
+        let mut client =
+            self.0.connector.connect_to_database("citus setup", StatementTimeout::Unlimited, database).await?;
         client.timeout = Some(SETUP_TIMEOUT + CLIENT_MARGIN);
         client.disable_logging_and_sync_commit().await?;
         client.query(&format!("SET statement_timeout = {}", SETUP_TIMEOUT.as_millis())).await?;
@@ -58,7 +59,7 @@ impl Postgres {
     /// Terminates the earlier session. A backend whose client has gone keeps its locks until its statement ends.
     pub async fn citus_session(&self, database: &str) -> Result<CitusSession, PgError> {
         let mut session =
-            CitusSession(self.connect_to_database("citus", StatementTimeout::Short, Some(database)).await?);
+            CitusSession(self.0.connector.connect_to_database("citus", StatementTimeout::Short, Some(database)).await?);
         let sql = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE pid <> pg_backend_pid() \
                    AND usename = current_user AND application_name = current_setting('application_name')";
         session.run(sql, READ_TIMEOUT).await?;

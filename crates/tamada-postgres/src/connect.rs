@@ -1,12 +1,22 @@
 //! Opens the agent's connections to the local server and to other members' servers.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_model::{Credentials, PostgresConfig};
+use tamada_model::{Credentials, PgMajor, PostgresConfig};
 use tamada_pg_client::{Client, Host, Target};
+use tokio::sync::watch;
 
-use crate::address::Protocol;
-use crate::{PgError, Postgres, session_settings};
+use crate::address::{Addresses, Protocol};
+use crate::disk::FileOps;
+use crate::guarded::Guarded;
+use crate::passwords::FormerLogins;
+use crate::process::postmaster::Postmaster;
+use crate::roles::access::RestoredAccess;
+use crate::state::DataState;
+use crate::supervisor::{SharedConfig, sockets};
+use crate::tools::Tools;
+use crate::{PgError, session_settings};
 
 /// The client-side limit. It backs up `statement_timeout`, which a hung server does not enforce.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(4);
@@ -22,24 +32,66 @@ pub(crate) enum StatementTimeout {
     Unlimited,
 }
 
-impl Postgres {
+/// Knows where the local server listens, and how the agent can log in there. Clones share that knowledge.
+#[derive(Clone)]
+pub(crate) struct Connector {
+    config: SharedConfig,
+    tools: Tools,
+    pub files: FileOps,
+    data: Guarded<DataState>,
+    postmaster: watch::Receiver<Option<Arc<Postmaster>>>,
+    /// Set before a start, and at adoption.
+    pub addresses: Guarded<Addresses>,
+    /// Read from the marker before each start and at adoption; cleared when the roles have been set. A stale value
+    /// costs failed logins.
+    pub restored_access: Guarded<Option<RestoredAccess>>,
+    pub former_logins: Guarded<FormerLogins>,
+}
+
+impl Connector {
+    pub fn new(
+        config: &SharedConfig,
+        tools: &Tools,
+        files: &FileOps,
+        data: &Guarded<DataState>,
+        postmaster: watch::Receiver<Option<Arc<Postmaster>>>,
+    ) -> Self {
+        let first = config.get();
+        Self {
+            config: config.clone(),
+            tools: tools.clone(),
+            files: files.clone(),
+            data: data.clone(),
+            postmaster,
+            addresses: Guarded::new(Addresses::new(&first, sockets(&first))),
+            restored_access: Guarded::default(),
+            former_logins: Guarded::default(),
+        }
+    }
+
+    /// The major version of the data directory, or else that of the programs.
+    pub fn major(&self) -> PgMajor {
+        self.data.with(|data| data.major).unwrap_or_else(|| self.tools.major())
+    }
+
+    /// The known postmaster, if it is still running.
+    pub fn postmaster(&self) -> Option<Arc<Postmaster>> {
+        self.postmaster.borrow().clone().filter(|postmaster| postmaster.is_alive())
+    }
+
     /// A superuser session on the local server.
-    pub(crate) async fn connect_locally(
-        &self,
-        name: &str,
-        statement_timeout: StatementTimeout,
-    ) -> Result<Client, PgError> {
+    pub async fn connect_locally(&self, name: &str, statement_timeout: StatementTimeout) -> Result<Client, PgError> {
         self.connect_to_database(name, statement_timeout, None).await
     }
 
     /// Like [`Self::connect_locally`], optionally in another database than the configured one.
-    pub(crate) async fn connect_to_database(
+    pub async fn connect_to_database(
         &self,
         name: &str,
         statement_timeout: StatementTimeout,
         database: Option<&str>,
     ) -> Result<Client, PgError> {
-        let config = self.config();
+        let config = self.config.get();
         let (host, port) = self.local_address(Protocol::Sql);
         let target = Target {
             host,
@@ -62,23 +114,23 @@ impl Postgres {
     }
 
     /// A replication session on the local server.
-    pub(crate) async fn connect_replication_locally(&self) -> Result<Client, PgError> {
-        let config = self.config();
+    pub async fn connect_replication_locally(&self) -> Result<Client, PgError> {
+        let config = self.config.get();
         let (host, port) = self.local_address(Protocol::Replication);
         let target = Target { host, port, local: true, ..replication_target(&config, &config.replication) };
         self.log_in(target, &config.replication.former_passwords).await
     }
 
     /// Where the local server listens now.
-    pub(crate) fn local_address(&self, protocol: Protocol) -> (Host, u16) {
-        let addresses = self.0.addresses.get();
+    pub fn local_address(&self, protocol: Protocol) -> (Host, u16) {
+        let addresses = self.addresses.get();
         let port = self.postmaster().and_then(|postmaster| postmaster.port).unwrap_or(addresses.port);
         (addresses.host(protocol, port), port)
     }
 
     /// A session on another server, as the rewind user.
-    pub(crate) async fn connect_to(&self, host: &str, port: u16) -> Result<Client, PgError> {
-        let config = self.config();
+    pub async fn connect_to(&self, host: &str, port: u16) -> Result<Client, PgError> {
+        let config = self.config.get();
         let target = Target {
             host: Host::new(host),
             port,
@@ -91,8 +143,8 @@ impl Postgres {
     }
 
     /// A replication session on another server.
-    pub(crate) async fn connect_replication_to(&self, host: &str, port: u16) -> Result<Client, PgError> {
-        let config = self.config();
+    pub async fn connect_replication_to(&self, host: &str, port: u16) -> Result<Client, PgError> {
+        let config = self.config.get();
         connect(&Target { host: Host::new(host), port, ..replication_target(&config, &config.replication) }).await
     }
 }

@@ -90,7 +90,7 @@ impl RestoredCopy {
             ..PostgresConfig::clone(&config)
         };
         let own = Postgres::new(config, member.tools().major());
-        own.0.addresses.set(crate::address::Addresses::of_socket(&directory, port));
+        own.0.connector.addresses.set(crate::address::Addresses::of_socket(&directory, port));
         Self { member: member.clone(), own, directory, server: None }
     }
 
@@ -141,7 +141,7 @@ impl RestoredCopy {
 
     pub async fn read_record(&self) -> Result<Option<String>, PgError> {
         let path = self.directory.join(RECORD);
-        self.own.await_files(move || fs::read_to_string(path).ok()).await
+        self.own.0.files.watched(move || fs::read_to_string(path).ok()).await
     }
 
     /// Stops the server and removes the files, if there are any.
@@ -150,7 +150,7 @@ impl RestoredCopy {
         let mut attempts = 1;
         loop {
             let directory = self.directory.clone();
-            match self.own.await_files(move || remove_directory(&directory)).await? {
+            match self.own.0.files.watched(move || remove_directory(&directory)).await? {
                 Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty && attempts < REMOVAL_ATTEMPTS => {}
                 result => return result.map_err(PgError::file("removing", &self.directory)),
             }
@@ -161,7 +161,7 @@ impl RestoredCopy {
 
     async fn write(&self, path: PathBuf, text: String) -> Result<(), PgError> {
         let write = move || tamada_net::file::replace(&path, text, 0o600).map_err(PgError::file("writing", &path));
-        self.own.await_files(write).await?
+        self.own.0.files.watched(write).await?
     }
 }
 

@@ -1,10 +1,59 @@
 //! The threads for file operations that may hang. Each kind of work has its own, so that it waits behind no other.
 
+use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
+use tamada_model::PostgresConfig;
 use tamada_process::disk::{self, KeptThread, ThreadLimit};
 
 use crate::PgError;
+use crate::supervisor::SharedConfig;
+use crate::watch::Watches;
+
+/// Enough for a few small files. A disk that takes longer is considered hung.
+const QUICK_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Runs operations on a member's files, each on another thread and with an end.
+#[derive(Clone)]
+pub(crate) struct FileOps {
+    config: SharedConfig,
+    pub disk: Arc<Disk>,
+    watches: Arc<Watches>,
+}
+
+impl FileOps {
+    pub fn new(config: &SharedConfig, disk: &Arc<Disk>, watches: &Arc<Watches>) -> Self {
+        Self { config: config.clone(), disk: Arc::clone(disk), watches: Arc::clone(watches) }
+    }
+
+    pub fn data_dir(&self) -> PathBuf {
+        self.config.get().data_dir.clone()
+    }
+
+    /// A job's operation, which may take as long as it makes progress.
+    pub async fn run<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&PostgresConfig) -> Result<T, PgError> + Send + 'static,
+    ) -> Result<T, PgError> {
+        let config = self.config.get();
+        self.watched(move || work(&config)).await?
+    }
+
+    /// Like [`Self::run`] with a short timeout, for work that an HA cycle waits for.
+    pub async fn run_quick<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&PostgresConfig) -> Result<T, PgError> + Send + 'static,
+    ) -> Result<T, PgError> {
+        let config = self.config.get();
+        self.disk.cycle_work.run(QUICK_TIMEOUT, move || work(&config)).await?
+    }
+
+    /// Like [`Self::run`], for work that needs no configuration and may have any result.
+    pub async fn watched<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, PgError> {
+        self.watches.await_files(&self.config.get(), work).await
+    }
+}
 
 pub(crate) struct Disk {
     /// For probes, one at a time.

@@ -118,7 +118,7 @@ impl Postgres {
         }
         let Some((host, port)) = self.resolve_host(leader).await else { return Ok(false) };
         let sql = format!("SELECT encode(pg_read_binary_file('{}'), 'escape')", timeline_fingerprint::FILE);
-        let saved = self.connect_to(&host, port).await?.query_row(&sql).await?.text(0);
+        let saved = self.0.connector.connect_to(&host, port).await?.query_row(&sql).await?.text(0);
         let theirs = timeline_fingerprint::parse_saved(&saved);
         Ok(ours.iter().all(|fingerprint| theirs.contains(fingerprint)))
     }
@@ -308,7 +308,7 @@ impl Postgres {
                    CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_flush_lsn() END";
         let mut client = match session {
             Some(client) => client,
-            None => self.connect_to(host, port).await?,
+            None => self.0.connector.connect_to(host, port).await?,
         };
         let row = client.query_row(sql).await?;
         Ok((client, EndOfWal { segment: row.number(0), page: row.number(1), end: row.lsn(2) }))
@@ -366,7 +366,7 @@ impl Postgres {
         let (host, port) =
             self.resolve_host(leader).await.ok_or_else(|| impossible("the leader has no connection address"))?;
         let (recovery, replication) =
-            tokio::join!(self.is_in_recovery(&host, port), self.connect_replication_to(&host, port));
+            tokio::join!(self.is_in_recovery(&host, port), self.0.connector.connect_replication_to(&host, port));
         let not_ready = match &recovery {
             Ok((false, _)) => None,
             Ok((true, _)) => {
@@ -413,7 +413,7 @@ impl Postgres {
     }
 
     async fn is_in_recovery(&self, host: &str, port: u16) -> Result<(bool, Client), PgError> {
-        let mut session = self.connect_to(host, port).await?;
+        let mut session = self.0.connector.connect_to(host, port).await?;
         Ok((session.query_row("SELECT pg_is_in_recovery()").await?.boolean(0), session))
     }
 
@@ -454,7 +454,7 @@ impl Postgres {
     /// Returns whether `pg_control` shows the current timeline, after running a CHECKPOINT if it does not. Until then
     /// no member can be rewound from this one.
     pub async fn checkpoint_after_promote(&self) -> Result<bool, PgError> {
-        let mut client = self.connect_locally("heartbeat", StatementTimeout::Unlimited).await?;
+        let mut client = self.0.connector.connect_locally("heartbeat", StatementTimeout::Unlimited).await?;
         let sql = "SELECT ('x' || substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8))::bit(32)::int = timeline_id \
                    FROM pg_control_checkpoint() WHERE NOT pg_is_in_recovery()";
         if client.query_row(sql).await?.boolean(0) {
@@ -468,7 +468,7 @@ impl Postgres {
     pub async fn resume_replay(&self) {
         tracing::info!("Resuming paused WAL replay for PostgreSQL 14+");
         let resumed = async {
-            let mut client = self.connect_locally("heartbeat", StatementTimeout::Short).await?;
+            let mut client = self.0.connector.connect_locally("heartbeat", StatementTimeout::Short).await?;
             client.query("SELECT pg_wal_replay_resume()").await.map_err(PgError::from)
         };
         if let Err(error) = resumed.await {

@@ -48,7 +48,7 @@ impl Postgres {
             Some((_, client)) => client,
             None => {
                 tracing::info!("establishing a new patroni heartbeat connection to postgres");
-                self.connect_locally("heartbeat", StatementTimeout::Short).await?
+                self.0.connector.connect_locally("heartbeat", StatementTimeout::Short).await?
             }
         };
         Ok(Turn { client, postmaster, heartbeat, _guard })

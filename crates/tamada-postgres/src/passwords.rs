@@ -8,7 +8,7 @@ use tamada_model::Secret;
 use tamada_net::clock::Deadline;
 use tamada_pg_client::{Client, Target};
 
-use crate::connect::{StatementTimeout, connect};
+use crate::connect::{Connector, StatementTimeout, connect};
 use crate::{PgError, Postgres, pgpass};
 
 const INVALID_PASSWORD: &str = "28P01";
@@ -30,14 +30,14 @@ impl Postgres {
     /// Gives the role this verifier, and returns whether it had another one. The commit waits for no standby, because
     /// the standbys may be unable to connect until then.
     pub async fn set_password(&self, role: &str, verifier: &str) -> Result<bool, PgError> {
-        let mut client = self.connect_locally("passwords", StatementTimeout::Short).await?;
+        let mut client = self.0.connector.connect_locally("passwords", StatementTimeout::Short).await?;
         let query = format!("SELECT rolpassword FROM pg_catalog.pg_authid WHERE rolname = {}", escape_literal(role));
         if client.query_row(&query).await?.get(0) == Some(verifier) {
             return Ok(false);
         }
         client.disable_logging_and_sync_commit().await?;
         client.query(&format!("ALTER ROLE {} PASSWORD {}", escape_identifier(role), escape_literal(verifier))).await?;
-        self.0.former_logins.with(|logins| logins.0.remove(role));
+        self.0.connector.former_logins.with(|logins| logins.0.remove(role));
         Ok(true)
     }
 
@@ -48,13 +48,15 @@ impl Postgres {
         }
         self.files_quick(|config| Ok(pgpass::has_any(&config.pgpass, &config.replication.former_passwords))).await
     }
+}
 
+impl Connector {
     /// Data that has not replayed a rotation knows only a former password. Only the local server is offered those.
-    pub(crate) async fn log_in_locally(&self, target: Target, former: &[Secret]) -> Result<Client, PgError> {
+    pub async fn log_in_locally(&self, target: Target, former: &[Secret]) -> Result<Client, PgError> {
         let Some(current) = target.password.as_ref().filter(|_| !former.is_empty()) else {
             return connect(&target).await;
         };
-        let last = self.0.former_logins.with(|logins| logins.0.get(&target.user).cloned());
+        let last = self.former_logins.with(|logins| logins.0.get(&target.user).cloned());
         let accepted = match last {
             Some(FormerLogin::AllRefused { retry }) if !retry.has_passed() => return connect(&target).await,
             Some(FormerLogin::AllRefused { .. }) | None => None,
@@ -64,7 +66,7 @@ impl Postgres {
         for password in candidates {
             match connect(&Target { password: Some(password.clone()), ..target.clone() }).await {
                 Ok(client) => {
-                    self.0.former_logins.with(|logins| match password == current {
+                    self.former_logins.with(|logins| match password == current {
                         true => logins.0.remove(&target.user),
                         false => logins.0.insert(target.user.clone(), FormerLogin::Accepted(password.clone())),
                     });
@@ -79,7 +81,7 @@ impl Postgres {
         // A standby may have replayed the rotation during the search.
         connect(&target).await.inspect_err(|_| {
             let refused = FormerLogin::AllRefused { retry: Deadline::after(SEARCH_INTERVAL) };
-            self.0.former_logins.with(|logins| logins.0.insert(target.user.clone(), refused));
+            self.former_logins.with(|logins| logins.0.insert(target.user.clone(), refused));
         })
     }
 }

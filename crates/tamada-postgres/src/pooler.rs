@@ -9,7 +9,9 @@ use crate::connect::StatementTimeout;
 
 impl Server for Postgres {
     fn connect<'a>(&'a self, database: Option<&'a str>) -> BoxFuture<'a, Result<Client, Cause>> {
-        Box::pin(async move { Ok(self.connect_to_database("poolers", StatementTimeout::Short, database).await?) })
+        Box::pin(async move {
+            Ok(self.0.connector.connect_to_database("poolers", StatementTimeout::Short, database).await?)
+        })
     }
 
     fn own_roles(&self) -> Vec<String> {

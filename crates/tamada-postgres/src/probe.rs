@@ -465,7 +465,8 @@ impl Postgres {
         {
             return Ok(known);
         }
-        let timeline = replication_commands::identify(&mut self.connect_replication_locally().await?).await?.timeline;
+        let timeline =
+            replication_commands::identify(&mut self.0.connector.connect_replication_locally().await?).await?.timeline;
         self.0.server.with(|server| server.timeline = Some(timeline));
         Ok(timeline)
     }

@@ -52,7 +52,7 @@ impl Postgres {
             CloneSource::WithoutLeader => None,
         };
         let Some((host, port)) = server else { return Ok(None) };
-        let Ok(client) = self.connect_replication_to(&host, port).await else { return Ok(None) };
+        let Ok(client) = self.0.connector.connect_replication_to(&host, port).await else { return Ok(None) };
         let major = client.version.major();
         self.require_programs(major, "the source runs PostgreSQL").await.map(|()| Some(major))
     }

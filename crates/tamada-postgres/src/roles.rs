@@ -28,7 +28,7 @@ const RESTORED_SESSION: &str = "SET password_encryption = 'scram-sha-256'; SET s
 
 impl Postgres {
     pub(crate) async fn connect_for_roles(&self) -> Result<Client, PgError> {
-        let mut client = self.connect_locally("heartbeat", StatementTimeout::Unlimited).await?;
+        let mut client = self.0.connector.connect_locally("heartbeat", StatementTimeout::Unlimited).await?;
         client.timeout = Some(STATEMENT_TIMEOUT);
         client.disable_logging_and_sync_commit().await?;
         if self.has_restored_roles() {

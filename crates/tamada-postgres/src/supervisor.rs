@@ -9,12 +9,12 @@ use tamada_model::{PgMajor, PostgresConfig, Role, State};
 use tamada_process::watched::ProcessHandle;
 use tokio::sync::{OwnedMutexGuard, watch};
 
-use crate::address::Addresses;
 use crate::callbacks::Callbacks;
 use crate::cluster_history::ClusterHistory;
 use crate::configure::parameters::role_class;
 use crate::configure::source_name::SourceName;
-use crate::disk::Disk;
+use crate::connect::Connector;
+use crate::disk::{Disk, FileOps};
 use crate::guarded::Guarded;
 use crate::inspect::sender_names::SenderNames;
 use crate::markers::Markers;
@@ -24,6 +24,10 @@ use crate::process::tool_run::CurrentRun;
 use crate::slots::Consumers;
 use crate::state::{BootstrapState, ConfState, DataState, Lifecycle, ServerState};
 use crate::tools::Tools;
+use crate::watch::Watches;
+
+/// The configuration in force. Clones see every reload.
+pub(crate) type SharedConfig = Guarded<Arc<PostgresConfig>>;
 
 /// The local PostgreSQL instance. Clones are cheap and share all state.
 #[derive(Clone)]
@@ -37,10 +41,12 @@ pub(crate) struct Inner {
     pub tools: Tools,
     pub markers: Markers,
     pub upgrade: crate::upgrade::LastSeen,
-    pub disk: Disk,
+    pub disk: Arc<Disk>,
+    pub files: FileOps,
+    pub connector: Connector,
     pub stall: crate::stall::Checks,
     pub callbacks: Callbacks,
-    pub watches: crate::watch::Watches,
+    pub watches: Arc<Watches>,
     pub kept_wal: crate::kept_wal::KeptWal,
     pub manifest_source: std::sync::OnceLock<crate::ManifestSource>,
     pub restore_planner: std::sync::OnceLock<crate::RestorePlanner>,
@@ -57,7 +63,7 @@ pub(crate) struct Inner {
     pub changing_wal_flag: Arc<tokio::sync::Mutex<()>>,
     /// The number of running jobs. While there is one, probes do not change the role or state.
     pub jobs: Arc<AtomicUsize>,
-    config: Guarded<Arc<PostgresConfig>>,
+    config: SharedConfig,
     /// The walsenders of the synchronous standbys at the last probe.
     pub senders: watch::Sender<Vec<Arc<ProcessHandle>>>,
     /// Held while a configuration is computed and written, so that an older one cannot overwrite a newer one.
@@ -78,12 +84,6 @@ pub(crate) struct Inner {
     pub lifecycle: Guarded<Lifecycle>,
 
     // The state of single topics. It outlives both the server and the data.
-    /// Where the running server listens; set before a start, and at adoption.
-    pub addresses: Guarded<Addresses>,
-    /// Read from the marker before each start and at adoption; cleared when the roles have been set. A stale value
-    /// costs failed logins.
-    pub restored_access: Guarded<Option<crate::roles::access::RestoredAccess>>,
-    pub former_logins: Guarded<crate::passwords::FormerLogins>,
     /// Updated by each DCS read. If stale, `{members}` in `pg_hba` stands for the wrong hosts.
     pub member_hosts: Guarded<crate::hba::MemberHosts>,
     /// From the last HA cycle that has read the DCS. If stale, a restore takes the newest timeline for a foreign one.
@@ -136,18 +136,25 @@ impl Postgres {
     }
 
     pub(crate) fn new(config: PostgresConfig, major: PgMajor) -> Self {
+        let (tools, markers) = (Tools::new(&config).of(major), Markers::new(&config.data_dir, &config.pgpass));
+        let (config, data, postmaster) = (Guarded::new(Arc::new(config)), Guarded::default(), watch::Sender::new(None));
+        let (disk, watches) = (Arc::default(), Arc::default());
+        let files = FileOps::new(&config, &disk, &watches);
+        let connector = Connector::new(&config, &tools, &files, &data, postmaster.subscribe());
         let inner = Inner {
-            tools: Tools::new(&config).of(major),
-            markers: Markers::new(&config.data_dir, &config.pgpass),
+            tools,
+            markers,
             upgrade: Default::default(),
-            disk: Disk::default(),
+            disk,
+            files,
+            connector,
             stall: Default::default(),
             callbacks: Callbacks::default(),
-            watches: Default::default(),
+            watches,
             kept_wal: Default::default(),
             manifest_source: Default::default(),
             restore_planner: Default::default(),
-            postmaster: watch::Sender::new(None),
+            postmaster,
             heartbeat: Default::default(),
             listing_backups: tokio::sync::Mutex::new(()),
             reading_archive: tokio::sync::Mutex::new(()),
@@ -160,13 +167,10 @@ impl Postgres {
             resuming_post_bootstrap: Arc::default(),
             fitting_roles: Arc::default(),
             server: Guarded::default(),
-            data: Guarded::default(),
+            data,
             bootstrap: Guarded::default(),
             conf: Guarded::default(),
             lifecycle: Guarded::default(),
-            addresses: Guarded::new(Addresses::new(&config, sockets(&config))),
-            restored_access: Guarded::default(),
-            former_logins: Guarded::default(),
             member_hosts: Guarded::default(),
             cluster_history: Guarded::default(),
             sender_names: Guarded::default(),
@@ -179,7 +183,7 @@ impl Postgres {
             current_run: Guarded::default(),
             copy_layout: Guarded::default(),
             has_unproven_clone: Guarded::default(),
-            config: Guarded::new(Arc::new(config)),
+            config,
         };
         Self(Arc::new(inner), None)
     }
@@ -197,14 +201,12 @@ impl Postgres {
         &self.0.tools
     }
 
-    /// The major version of the data directory, or else that of the programs.
     pub(crate) fn major(&self) -> PgMajor {
-        self.0.data.with(|data| data.major).unwrap_or_else(|| self.tools().major())
+        self.0.connector.major()
     }
 
-    /// The known postmaster, if it is still running.
     pub(crate) fn postmaster(&self) -> Option<Arc<Postmaster>> {
-        self.0.postmaster.borrow().clone().filter(|postmaster| postmaster.is_alive())
+        self.0.connector.postmaster()
     }
 
     pub(crate) fn set_postmaster(&self, postmaster: Option<Arc<Postmaster>>) {
@@ -269,22 +271,20 @@ impl Postgres {
         self.0.lifecycle.with(|lifecycle| lifecycle.state = state);
     }
 
-    /// Runs a job's file operation on another thread.
+    /// See [`FileOps::run`].
     pub(crate) async fn files<T: Send + 'static>(
         &self,
         work: impl FnOnce(&PostgresConfig) -> Result<T, crate::PgError> + Send + 'static,
     ) -> Result<T, crate::PgError> {
-        let config = self.config();
-        self.await_files(move || work(&config)).await?
+        self.0.files.run(work).await
     }
 
-    /// Like [`Self::files`] with a short timeout, for work that an HA cycle waits for.
+    /// See [`FileOps::run_quick`].
     pub(crate) async fn files_quick<T: Send + 'static>(
         &self,
         work: impl FnOnce(&PostgresConfig) -> Result<T, crate::PgError> + Send + 'static,
     ) -> Result<T, crate::PgError> {
-        let config = self.config();
-        self.0.disk.cycle_work.run(CYCLE_FILES_TIMEOUT, move || work(&config)).await?
+        self.0.files.run_quick(work).await
     }
 
     pub(crate) fn is_busy(&self) -> bool {
@@ -296,9 +296,7 @@ impl Postgres {
     }
 }
 
-/// Enough for a few small files. A disk that takes longer is considered hung.
-const CYCLE_FILES_TIMEOUT: Duration = Duration::from_secs(2);
-/// Enough for a few such operations.
+/// Enough for a few quick file operations.
 const CONFIG_LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) fn sockets(config: &PostgresConfig) -> Option<&str> {

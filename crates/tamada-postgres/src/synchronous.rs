@@ -99,7 +99,7 @@ impl Postgres {
         let is_idle =
             "SELECT wait_event = 'CheckpointerMain' FROM pg_stat_activity WHERE backend_type = 'checkpointer'";
         if !self.heartbeat_row(is_idle).await?.boolean(0) {
-            let mut session = self.connect_locally("heartbeat", StatementTimeout::Unlimited).await?;
+            let mut session = self.0.connector.connect_locally("heartbeat", StatementTimeout::Unlimited).await?;
             // The task ends with the checkpoint; its result is not needed.
             tokio::spawn(async move { session.query("CHECKPOINT").await });
         }

@@ -85,9 +85,9 @@ pub(crate) struct Watch {
     expired_at: Option<Mono>,
 }
 
-impl Postgres {
-    pub(crate) fn watch(&self, wait: Wait) -> Watch {
-        let (state, now) = (Arc::clone(&self.0.watches.state), mono());
+impl Watches {
+    fn begin(&self, wait: Wait, progress_timeout: Duration) -> Watch {
+        let (state, now) = (Arc::clone(&self.state), mono());
         let id = {
             let mut state = lock(&state);
             state.next_id += 1;
@@ -96,10 +96,15 @@ impl Postgres {
             state.current.insert(id, entry);
             id
         };
-        let watch =
-            Watch { state, id, progress_timeout: self.config().progress_timeout, sample: None, expired_at: None };
+        let watch = Watch { state, id, progress_timeout, sample: None, expired_at: None };
         watch.set_wait(wait);
         watch
+    }
+}
+
+impl Postgres {
+    pub(crate) fn watch(&self, wait: Wait) -> Watch {
+        self.0.watches.begin(wait, self.config().progress_timeout)
     }
 
     /// The probe's share of the watching. Returns the waits in progress.

@@ -188,7 +188,7 @@ impl Postgres {
         if !self.0.conf.with(|conf| conf.reload.should_write(file.name(), &text)) {
             return Ok(());
         }
-        let written = crate::roles::access::text_with(self.0.restored_access.get().as_ref(), file, &text);
+        let written = crate::roles::access::text_with(self.0.connector.restored_access.get().as_ref(), file, &text);
         let config_lock = ConfigLock::clone(config_lock);
         let changed = self.files_quick(move |config| {
             let _held_until_written = config_lock;

@@ -164,7 +164,7 @@ impl Postgres {
 
     async fn listing(&self, host: &str, port: u16, own_slot: Option<&str>) -> Result<Listing, PgError> {
         let config = self.config();
-        let mut replication = self.connect_replication_to(host, port).await?;
+        let mut replication = self.0.connector.connect_replication_to(host, port).await?;
         let text = replication.query_row("SHOW synchronous_standby_names").await?.text(0);
         let names = SyncNames::parse(&text).names;
         let lists = |name: &MemberName| names.iter().any(|listed| name.is_application(listed.as_str()));
@@ -188,8 +188,10 @@ impl Postgres {
     async fn is_in_synchronous_mode(&self, host: &str, port: u16) -> Result<Option<bool>, PgError> {
         // Invalid authorization, unknown database, insufficient privilege.
         let is_denial = |sqlstate: &str| ["28", "3D", "42501"].iter().any(|start| sqlstate.starts_with(start));
-        match async { self.connect_to(host, port).await?.query_row(DYNAMIC_CONFIGURATION).await.map_err(PgError::from) }
-            .await
+        match async {
+            self.0.connector.connect_to(host, port).await?.query_row(DYNAMIC_CONFIGURATION).await.map_err(PgError::from)
+        }
+        .await
         {
             Ok(row) => {
                 self.0.source_name.with(|name| name.sql_has_failed = false);

@@ -209,7 +209,7 @@ impl Postgres {
         if self.0.conf.with(|conf| compare(&conf.recovery, &shown, None, major)) == RecoveryMatch::Same {
             return Ok(shown);
         }
-        let mut client = self.connect_locally("heartbeat", StatementTimeout::Short).await?;
+        let mut client = self.0.connector.connect_locally("heartbeat", StatementTimeout::Short).await?;
         Ok(self.settings_in(&client.query(RECOVERY_SETTINGS).await?.concat()))
     }
 

@@ -74,7 +74,7 @@ impl Postgres {
 
     /// Uses a connection of its own: the monitoring connection may be the last one that `pg_hba.conf` has let in.
     async fn query_server_view(&self, config: &PostgresConfig) -> Result<ServerView, PgError> {
-        let mut client = self.connect_locally("heartbeat", StatementTimeout::Short).await?;
+        let mut client = self.0.connector.connect_locally("heartbeat", StatementTimeout::Short).await?;
         let mut results = client.query(QUERY).await?.into_iter();
         let mut next = || results.next().unwrap_or_default();
         let mut view = ServerView {

@@ -72,9 +72,9 @@ impl RestoredCopy {
     /// every role.
     async fn fit_roles(&self) -> Result<(), PgError> {
         let access = self.own.files(|config| Ok(RestoredAccess::of(config))).await?;
-        self.own.0.restored_access.set(Some(access));
+        self.own.0.connector.restored_access.set(Some(access));
         let client = self.own.connect_for_roles().await;
-        self.own.0.restored_access.set(None);
+        self.own.0.connector.restored_access.set(None);
         roles::fit(&mut client?, &self.member.config()).await
     }
 
@@ -112,7 +112,8 @@ impl RestoredCopy {
     }
 
     pub(super) async fn connect(&self, database: Option<&str>) -> Result<Client, PgError> {
-        let mut client = self.own.connect_to_database("copy", StatementTimeout::Unlimited, database).await?;
+        let mut client =
+            self.own.0.connector.connect_to_database("copy", StatementTimeout::Unlimited, database).await?;
         client.timeout = Some(QUERY_TIMEOUT);
         Ok(client)
     }

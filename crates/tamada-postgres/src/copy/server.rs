@@ -180,7 +180,7 @@ async fn deliver_wal(
         if !is_withheld && !name.ends_with(".history") {
             progress.send_replace(CopyProgress::Replaying { segment: name.to_owned() });
             let (path, mut moved) = (own.data_dir().join(path), std::mem::take(filter));
-            let filtered = own.await_files(move || moved.apply(&path).map(|()| moved)).await?;
+            let filtered = own.0.files.watched(move || moved.apply(&path).map(|()| moved)).await?;
             *filter = filtered.map_err(PgError::file("reading the archived WAL segment", Path::new(name)))?;
         }
         let _ = replies.write_all(if is_withheld { "no\n" } else { "yes\n" }.as_bytes()).await;

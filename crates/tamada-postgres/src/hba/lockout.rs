@@ -107,7 +107,7 @@ impl Postgres {
                 logins.push(Login { description, connection: Connections(items.map(|item| vec![item])), credentials });
             };
             let mut from = members.clone();
-            match local.map(|protocol| self.local_address(protocol).0) {
+            match local.map(|protocol| self.0.connector.local_address(protocol).0) {
                 Some(tamada_pg_client::Host::Socket(_)) => add(Transport::Socket, "the Unix socket", Item::All),
                 Some(tamada_pg_client::Host::Tcp(host)) if let Some(host) = Host::parse(&host) => {
                     from.extend(sources(&host).await)
@@ -122,7 +122,7 @@ impl Postgres {
     }
 
     async fn serves_tls(&self) -> Option<bool> {
-        let mut client = self.connect_locally("diagnostics", StatementTimeout::Short).await.ok()?;
+        let mut client = self.0.connector.connect_locally("diagnostics", StatementTimeout::Short).await.ok()?;
         Some(client.query("SHOW ssl").await.ok()?.first()?.first()?.text(0) == "on")
     }
 }

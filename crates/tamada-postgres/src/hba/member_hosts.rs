@@ -58,7 +58,7 @@ impl Postgres {
     pub async fn await_admission(&self, host: &str, port: u16, cancel: &CancelToken) {
         let (deadline, mut is_logged) = (Deadline::after(ADMISSION_TIMEOUT), false);
         while is_used(&self.config()) && !deadline.has_passed() && !cancel.is_cancelled() {
-            let error = self.connect_replication_to(host, port).await.err();
+            let error = self.0.connector.connect_replication_to(host, port).await.err();
             if !matches!(error, Some(PgError::Refused { sqlstate, .. }) if sqlstate == NOT_ADMITTED) {
                 return;
             }

@@ -191,7 +191,13 @@ impl Postgres {
     async fn query_startup_process(&self, position: Lsn, timeline: Timeline) -> Result<Recovering, PgError> {
         let sql = "SELECT current_setting('primary_conninfo'), current_setting('restore_command'), wait_event, pid \
                    FROM pg_stat_activity WHERE backend_type = 'startup'";
-        let row = self.connect_locally("replication check", StatementTimeout::Short).await?.query_row(sql).await?;
+        let row = self
+            .0
+            .connector
+            .connect_locally("replication check", StatementTimeout::Short)
+            .await?
+            .query_row(sql)
+            .await?;
         let place = self.segment_size().and_then(|size| SegmentPosition::at(position, size));
         Ok(Recovering {
             position,
@@ -257,7 +263,7 @@ impl Postgres {
     /// Returns `false` if no request was sent, because the upstream is not a single server.
     async fn request_next_wal(&self, recovering: &Recovering) -> Result<bool, PgError> {
         let Some((host, port)) = upstream_address(&recovering.primary_conninfo) else { return Ok(false) };
-        let (mut client, position) = (self.connect_replication_to(&host, port).await?, recovering.position);
+        let (mut client, position) = (self.0.connector.connect_replication_to(&host, port).await?, recovering.position);
         let newest = replication_commands::identify(&mut client).await?.timeline;
         let upstream = match newest <= recovering.timeline.unwrap_or(Timeline::FIRST) {
             true => Lineage::new([], newest),

@@ -21,7 +21,7 @@ pub struct HbaRule {
 
 impl Postgres {
     pub async fn hba_rules(&self) -> Result<Vec<HbaRule>, PgError> {
-        let mut client = self.connect_locally("diagnostics", StatementTimeout::Short).await?;
+        let mut client = self.0.connector.connect_locally("diagnostics", StatementTimeout::Short).await?;
         let rules = client.query(RULES).await?.into_iter().flatten().map(|row| HbaRule {
             line: row.number(0).unwrap_or_default(),
             kind: row.text(1),

@@ -45,12 +45,12 @@ pub enum ArchiveTrial {
 
 impl Postgres {
     pub async fn try_replication_login(&self, host: &str, port: u16) -> Result<(), PgError> {
-        self.connect_replication_to(host, port).await?.query("IDENTIFY_SYSTEM").await?;
+        self.0.connector.connect_replication_to(host, port).await?.query("IDENTIFY_SYSTEM").await?;
         Ok(())
     }
 
     pub async fn try_rewind_login(&self, host: &str, port: u16) -> Result<(), PgError> {
-        self.connect_to(host, port).await?.query(REWIND_CALLS).await?;
+        self.0.connector.connect_to(host, port).await?.query(REWIND_CALLS).await?;
         Ok(())
     }
 
@@ -61,7 +61,8 @@ impl Postgres {
 
     /// A promotion applies `parameters_primary`, but not an `archive_mode` in it, which needs a restart.
     pub async fn primary_settings(&self) -> Result<PrimarySettings, PgError> {
-        let row = self.connect_locally("diagnostics", StatementTimeout::Short).await?.query_row(SETTINGS).await?;
+        let row =
+            self.0.connector.connect_locally("diagnostics", StatementTimeout::Short).await?.query_row(SETTINGS).await?;
         let (config, role) = (self.config(), self.role());
         let [now, promoted] = [role, Role::Primary].map(|role| parameters::configured(&config, role, &mut Vec::new()));
         let value = |name: &str, column| match promoted.get(name) {

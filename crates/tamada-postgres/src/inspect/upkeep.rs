@@ -57,7 +57,7 @@ pub struct SlotUsage {
 
 impl Postgres {
     pub async fn upkeep(&self) -> Result<Upkeep, PgError> {
-        let mut client = self.connect_locally("diagnostics", StatementTimeout::Short).await?;
+        let mut client = self.0.connector.connect_locally("diagnostics", StatementTimeout::Short).await?;
         let server = client.query_row(SERVER).await?;
         let tls_files = client.query(TLS_FILES).await?.concat();
         Ok(Upkeep {

@@ -152,7 +152,7 @@ impl Postgres {
         if methods.iter().any(|method| self.config().works_without_leader(method)) {
             return Ok(());
         }
-        self.connect_replication_to(&member.host, member.port).await.map(drop)
+        self.0.connector.connect_replication_to(&member.host, member.port).await.map(drop)
     }
 
     async fn has_complete_data(&self) -> Result<bool, PgError> {
@@ -283,7 +283,7 @@ impl Postgres {
     pub(super) async fn tablespaces_at(&self, server: Option<(String, u16)>) -> Vec<(String, PathBuf)> {
         let Some((host, port)) = server else { return Vec::new() };
         let sql = "SELECT oid, pg_tablespace_location(oid) FROM pg_tablespace";
-        match async { self.connect_to(&host, port).await?.query(sql).await.map_err(PgError::from) }.await {
+        match async { self.0.connector.connect_to(&host, port).await?.query(sql).await.map_err(PgError::from) }.await {
             Ok(results) => {
                 let tablespaces = results.iter().flatten().map(|row| (row.text(0), PathBuf::from(row.text(1))));
                 tablespaces.filter(|(_, location)| location.is_absolute()).collect()

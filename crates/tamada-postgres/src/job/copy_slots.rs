@@ -25,7 +25,12 @@ impl Postgres {
     }
 
     async fn read_copies(&self, from: &UpstreamMember, slots: &[LogicalSlot]) -> Result<Vec<SlotFiles>, PgError> {
-        slot_files::read(&mut self.connect_to(&from.host, from.port).await?, slots, self.has_native_slot_sync()).await
+        slot_files::read(
+            &mut self.0.connector.connect_to(&from.host, from.port).await?,
+            slots,
+            self.has_native_slot_sync(),
+        )
+        .await
     }
 
     /// Failures are only logged, because the server must be started in any case.

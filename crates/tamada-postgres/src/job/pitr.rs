@@ -128,7 +128,7 @@ impl Postgres {
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        let mut client = self.connect_locally("heartbeat", StatementTimeout::Unlimited).await?;
+        let mut client = self.0.connector.connect_locally("heartbeat", StatementTimeout::Unlimited).await?;
         client.timeout = Some(super::STATEMENT_TIMEOUT);
         let failures = |row: &Row| row.number::<u64>(1).unwrap_or_default();
         let mut before = client.query_row(ARCHIVER).await?;

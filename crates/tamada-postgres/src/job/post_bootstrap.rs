@@ -71,7 +71,7 @@ impl Postgres {
     pub(super) async fn check_restored_login(&self, handle: &JobHandle) -> Result<(), PgError> {
         let deadline = Deadline::after(super::STATEMENT_TIMEOUT);
         while !deadline.has_passed() && self.postmaster().is_some() && !handle.cancel.is_cancelled() {
-            match self.connect_locally("heartbeat", StatementTimeout::Short).await {
+            match self.0.connector.connect_locally("heartbeat", StatementTimeout::Short).await {
                 Ok(_) => break,
                 Err(error) if roles::is_login_failure(&error) => {
                     self.0.copy_layout.set(None);
@@ -95,9 +95,9 @@ impl Postgres {
             return Err(PgError::Misconfigured(format!("post_init script `{line}` is empty or has an unclosed quote")));
         };
         let mut command = child::with_args(Command::new(program), args);
-        let (host, port) = self.local_address(Protocol::Sql);
+        let (host, port) = self.0.connector.local_address(Protocol::Sql);
         // The rules of a custom bootstrap admit a superuser without a password only through the socket.
-        let socket = self.restored_socket().await.filter(|_| config.superuser.password.is_none());
+        let socket = self.0.connector.restored_socket().await.filter(|_| config.superuser.password.is_none());
         let host = socket.unwrap_or(host).to_string();
         let mut dsn = dsn::to_server(&host, port, &config.superuser);
         dsn.set("dbname", &config.database);
@@ -149,7 +149,7 @@ impl Postgres {
     /// Whether the server runs with another `hot_standby` than wanted, which only a restart can change.
     async fn needs_restart(&self, parameters: &BTreeMap<String, String>) -> bool {
         let result = async {
-            let mut client = self.connect_locally("heartbeat", StatementTimeout::Short).await?;
+            let mut client = self.0.connector.connect_locally("heartbeat", StatementTimeout::Short).await?;
             client.query_row("SELECT current_setting('hot_standby')").await.map_err(PgError::from)
         };
         let running = result.await.ok().and_then(|row| row.get(0).map(str::to_owned));

@@ -59,7 +59,7 @@ impl Postgres {
         }
         let catalog = self.catalog_without_tails().await?;
         // The leader is asked second, so that its position is not before the end of the archive.
-        let mut replication = self.connect_replication_to(&leader.host, leader.port).await?;
+        let mut replication = self.0.connector.connect_replication_to(&leader.host, leader.port).await?;
         let identity = replication_commands::identify(&mut replication).await?;
         let history = self.leader_history(&mut replication, identity.timeline, Timeline::FIRST).await?;
         let (system, history) =
@@ -82,7 +82,7 @@ impl Postgres {
             "pg_ident.conf",
             timeline_fingerprint::FILE,
         ];
-        let (mut client, mut found) = (self.connect_to(&leader.host, leader.port).await?, Vec::new());
+        let (mut client, mut found) = (self.0.connector.connect_to(&leader.host, leader.port).await?, Vec::new());
         for name in names {
             let query = format!(
                 "SELECT pg_catalog.convert_from(pg_catalog.pg_read_binary_file('{name}', 0, \

@@ -315,7 +315,9 @@ impl Postgres {
     async fn query_recovery(&self, query: &str) -> Result<Row, PgError> {
         let timeout = self.config().retry_timeout;
         let row = async {
-            self.connect_locally("heartbeat", StatementTimeout::Unlimited)
+            self.0
+                .connector
+                .connect_locally("heartbeat", StatementTimeout::Unlimited)
                 .await?
                 .query_row(query)
                 .await

@@ -53,7 +53,9 @@ impl Postgres {
     /// What the replay of a paused server has done to its directories, but not to its catalog.
     pub(super) async fn find_damage(&self) -> Result<Option<String>, PgError> {
         let query = async {
-            self.connect_locally("heartbeat", StatementTimeout::Unlimited)
+            self.0
+                .connector
+                .connect_locally("heartbeat", StatementTimeout::Unlimited)
                 .await?
                 .query(CATALOG)
                 .await

@@ -163,7 +163,7 @@ impl Postgres {
     /// already emptied files, so that a refusal would ruin the data.
     async fn missing_privilege(&self, from: &RewindSource, upstream: &Upstream) -> Option<String> {
         let (host, port) = self.resolve_host(upstream).await.unwrap_or((from.host.clone(), from.port));
-        let error = self.connect_to(&host, port).await.ok()?.query(REWIND_CALLS).await.err()?;
+        let error = self.0.connector.connect_to(&host, port).await.ok()?.query(REWIND_CALLS).await.err()?;
         matches!(&error, ClientError::Refused { sqlstate, .. } if sqlstate == INSUFFICIENT_PRIVILEGE)
             .then(|| format!("{} refuses the rewind user: {error}", from.name))
     }
@@ -180,7 +180,7 @@ impl Postgres {
     /// that position lies behind the page header, beyond the last record of an idle primary.
     async fn write_wal_record(&self, from: &RewindSource, upstream: &Upstream) -> Result<(), PgError> {
         let (host, port) = self.resolve_host(upstream).await.unwrap_or((from.host.clone(), from.port));
-        let mut client = self.connect_to(&host, port).await?;
+        let mut client = self.0.connector.connect_to(&host, port).await?;
         // Any role may take a transaction ID, and a transaction that has one writes a commit record.
         client.query("SET synchronous_commit TO local; SELECT pg_catalog.txid_current()").await?;
         Ok(())
@@ -275,7 +275,7 @@ impl Postgres {
         let inaccessible = |error: PgError| format!("not accessible or not healthy: {}", error.with_causes());
         let result = async {
             let (host, port) = self.resolve_host(upstream).await.unwrap_or((from.host.clone(), from.port));
-            let mut client = self.connect_to(&host, port).await?;
+            let mut client = self.0.connector.connect_to(&host, port).await?;
             if client.query_row("SELECT pg_is_in_recovery()").await?.boolean(0) {
                 return Ok(Err("is_in_recovery=true".to_owned()));
             }

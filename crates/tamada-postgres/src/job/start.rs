@@ -204,7 +204,7 @@ impl Postgres {
         let loaded = loaded.await?;
         let addresses =
             crate::address::Addresses::new(config, parameters.get("unix_socket_directories").map(String::as_str));
-        self.0.addresses.set(addresses);
+        self.0.connector.addresses.set(addresses);
         self.0.lifecycle.with(|lifecycle| lifecycle.adopted_unfinished_bootstrap = false);
         self.0.conf.with(|conf| {
             (conf.reload.written, conf.reload.loaded) = (texts, Some(loaded));

@@ -97,7 +97,7 @@ impl Postgres {
     /// Leaves the shutdown less to write. A failure does not prevent the stop.
     async fn checkpoint_before_stop(&self, timeout: Option<Duration>, postmaster: &Postmaster) {
         let checkpoint = async {
-            let mut client = self.connect_locally("heartbeat", StatementTimeout::Unlimited).await?;
+            let mut client = self.0.connector.connect_locally("heartbeat", StatementTimeout::Unlimited).await?;
             self.await_checkpoint(client.query(checkpoint_before_shutdown(self.major()))).await
         };
         let limited = async {

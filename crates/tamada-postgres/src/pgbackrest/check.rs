@@ -89,7 +89,7 @@ impl Postgres {
     }
 
     async fn primary(&self) -> Result<Primary, PgError> {
-        let mut client = self.connect_locally("diagnostics", StatementTimeout::Short).await?;
+        let mut client = self.0.connector.connect_locally("diagnostics", StatementTimeout::Short).await?;
         let row = client.query_row(PRIMARY).await?;
         let timeline = row.get(1).and_then(|name| SegmentSize::DEFAULT.parse_file_name(&format!("{name:0<24.8}")));
         let (position, (timeline, _)) = row.lsn(0).zip(timeline).ok_or(PgError::Cancelled)?;

@@ -46,7 +46,7 @@ impl Postgres {
         let write = move || {
             let config = proposed.map_or_else(|| postgres.config(), Into::into);
             let Some((tool, repository)) = config.pgbackrest.as_ref().zip(managed(&config)) else { return Ok(()) };
-            let (host, port) = postgres.local_address(Protocol::Sql);
+            let (host, port) = postgres.0.connector.local_address(Protocol::Sql);
             let text = section("global", &global_options(repository))?
                 + &section("global:archive-get", &archive_get_options(repository))?
                 + &section(&tool.stanza, &stanza_options(&config, port))?;

@@ -221,7 +221,7 @@ impl Postgres {
     async fn connect_once_started(&self) -> Result<Client, PgError> {
         let deadline = Deadline::after(START_TIMEOUT);
         loop {
-            match self.connect_locally("diagnostics", StatementTimeout::Short).await {
+            match self.0.connector.connect_locally("diagnostics", StatementTimeout::Short).await {
                 Err(PgError::Unreachable { .. } | PgError::Rejecting { .. }) if !deadline.has_passed() => {
                     tokio::time::sleep(POLL_INTERVAL).await;
                 }

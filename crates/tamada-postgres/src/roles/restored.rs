@@ -13,7 +13,7 @@ use tamada_pg_client::{Client, Host, Target};
 use super::access::{self, RestoredAccess};
 use crate::address::Protocol;
 use crate::configure::validate::value_after_restart;
-use crate::connect::connect;
+use crate::connect::{Connector, connect};
 use crate::markers::Marker;
 use crate::process::pid_file;
 use crate::{PgError, Postgres, session_settings};
@@ -57,13 +57,13 @@ impl Postgres {
             Ok(())
         })
         .await?;
-        self.0.restored_access.set(None);
+        self.0.connector.restored_access.set(None);
         Ok(())
     }
 
     /// Whether the server runs on restored data whose roles have not been set yet.
     pub fn has_restored_roles(&self) -> bool {
-        self.0.restored_access.with(|access| access.is_some())
+        self.0.connector.has_restored_roles()
     }
 
     /// Reads the marker, before a start and when the agent finds a running server.
@@ -75,7 +75,7 @@ impl Postgres {
         let read =
             self.files(move |config| Ok(markers.find(Marker::RestoredRoles).map(|_| RestoredAccess::of(config))));
         let access = read.await?.map(|access| if is_bootstrap { access.without_rejections() } else { access });
-        self.0.restored_access.set(access.clone());
+        self.0.connector.restored_access.set(access.clone());
         Ok(access)
     }
 
@@ -88,39 +88,6 @@ impl Postgres {
         let list = value_after_restart(self.tools(), &self.data_dir(), &file, "unix_socket_directories").await?;
         let has_none = list.trim().is_empty() || list.trim_start_matches([' ', '"']).starts_with('@');
         has_none.then(|| "--unix_socket_directories=.".to_owned())
-    }
-
-    /// Where `peer` admits the agent to restored data.
-    pub(crate) async fn restored_socket(&self) -> Option<Host> {
-        match self.local_address(Protocol::Sql).0 {
-            _ if !self.has_restored_roles() => None,
-            socket @ Host::Socket(_) => Some(socket),
-            Host::Tcp(_) => {
-                let read = self.files_quick(|config| Ok(pid_file::read(&config.data_dir))).await;
-                Some(Host::Socket(self.data_dir().join(read.ok()??.socket_dir?)))
-            }
-        }
-    }
-
-    /// Logs in to the local server, whatever its data. If restored data admits no superuser by `peer`, because the
-    /// operator's `hba_file` is read-only for example, the configured login may still work.
-    pub(crate) async fn log_in(&self, target: Target, former: &[Secret]) -> Result<Client, PgError> {
-        let access = self.0.restored_access.get();
-        if let Some((access, host)) = access.zip(self.restored_socket().await) {
-            let options = [("channel_binding", "disable"), ("client_encoding", session_settings::CLIENT_ENCODING)];
-            let ssl: BTreeMap<_, _> = options.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
-            for user in access.superusers {
-                match connect_as_superuser(&Target { host: host.clone(), user, ssl: ssl.clone(), ..target.clone() })
-                    .await
-                {
-                    Ok(Some(client)) => return Ok(client),
-                    Err(error @ (PgError::Rejecting { .. } | PgError::TimedOut(_))) => return Err(error),
-                    Ok(None) => {}
-                    Err(error) => tracing::debug!("logging in to the restored data: {}", error.with_causes()),
-                }
-            }
-        }
-        self.log_in_locally(target, former).await
     }
 
     /// On a primary: sets the roles if the data was restored, and ends the temporary access.
@@ -174,6 +141,45 @@ impl Postgres {
         self.unmark_restored_roles().await?;
         self.close_connections();
         Ok(())
+    }
+}
+
+impl Connector {
+    fn has_restored_roles(&self) -> bool {
+        self.restored_access.with(|access| access.is_some())
+    }
+
+    /// Where `peer` admits the agent to restored data.
+    pub async fn restored_socket(&self) -> Option<Host> {
+        match self.local_address(Protocol::Sql).0 {
+            _ if !self.has_restored_roles() => None,
+            socket @ Host::Socket(_) => Some(socket),
+            Host::Tcp(_) => {
+                let read = self.files.run_quick(|config| Ok(pid_file::read(&config.data_dir))).await;
+                Some(Host::Socket(self.files.data_dir().join(read.ok()??.socket_dir?)))
+            }
+        }
+    }
+
+    /// Logs in to the local server, whatever its data. If restored data admits no superuser by `peer`, because the
+    /// operator's `hba_file` is read-only for example, the configured login may still work.
+    pub async fn log_in(&self, target: Target, former: &[Secret]) -> Result<Client, PgError> {
+        let access = self.restored_access.get();
+        if let Some((access, host)) = access.zip(self.restored_socket().await) {
+            let options = [("channel_binding", "disable"), ("client_encoding", session_settings::CLIENT_ENCODING)];
+            let ssl: BTreeMap<_, _> = options.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+            for user in access.superusers {
+                match connect_as_superuser(&Target { host: host.clone(), user, ssl: ssl.clone(), ..target.clone() })
+                    .await
+                {
+                    Ok(Some(client)) => return Ok(client),
+                    Err(error @ (PgError::Rejecting { .. } | PgError::TimedOut(_))) => return Err(error),
+                    Ok(None) => {}
+                    Err(error) => tracing::debug!("logging in to the restored data: {}", error.with_causes()),
+                }
+            }
+        }
+        self.log_in_locally(target, former).await
     }
 }
 

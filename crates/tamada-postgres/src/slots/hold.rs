@@ -51,8 +51,8 @@ impl Postgres {
 
     async fn set_failover(&self, name: &str) -> Result<(), PgError> {
         let command = format!("ALTER_REPLICATION_SLOT {} (FAILOVER true)", escape_identifier(name));
-        let mut replication = self.connect_replication_locally().await?;
-        let mut session = self.connect_locally("slots", StatementTimeout::Short).await?;
+        let mut replication = self.0.connector.connect_replication_locally().await?;
+        let mut session = self.0.connector.connect_locally("slots", StatementTimeout::Short).await?;
         let altered = tokio::select! {
             altered = replication.query(&command) => altered.map(drop).map_err(PgError::from),
             Err(error) = disconnect_consumer(&mut session, name) => Err(error),

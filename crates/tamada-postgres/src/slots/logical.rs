@@ -135,7 +135,8 @@ impl Postgres {
     }
 
     async fn long_session(&self, database: &str) -> Result<Client, PgError> {
-        let mut client = self.connect_to_database("slots", StatementTimeout::Unlimited, Some(database)).await?;
+        let mut client =
+            self.0.connector.connect_to_database("slots", StatementTimeout::Unlimited, Some(database)).await?;
         client.query(LONG_TIMEOUT).await?;
         Ok(client)
     }
@@ -198,7 +199,7 @@ impl Postgres {
         feedback_slot: Option<&str>,
     ) -> Result<(), PgError> {
         let Some(leaders) = self.slots_of(leader).await? else { return Ok(()) };
-        let mut client = self.connect_locally("slots", StatementTimeout::Short).await?;
+        let mut client = self.0.connector.connect_locally("slots", StatementTimeout::Short).await?;
         let here = monitor::slots(&mut client).await?;
         let replayed = client.query_row("SELECT pg_last_wal_replay_lsn()").await?.lsn(0).unwrap_or_default();
         let feedback = self.leader_catalog_xmin(&leaders, feedback_slot, &mut client).await?;
@@ -242,7 +243,7 @@ impl Postgres {
 
     /// `None` if the leader is not a primary, so that there is nothing to compare with.
     async fn slots_of(&self, leader: &UpstreamMember) -> Result<Option<Vec<Slot>>, PgError> {
-        let mut client = self.connect_to(&leader.host, leader.port).await?;
+        let mut client = self.0.connector.connect_to(&leader.host, leader.port).await?;
         let is_primary = client.query_row("SELECT pg_is_in_recovery()").await?.get(0) == Some("f");
         Ok(if is_primary { Some(monitor::slots(&mut client).await?) } else { None })
     }

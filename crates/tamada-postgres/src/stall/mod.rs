@@ -137,7 +137,7 @@ impl Postgres {
             let _ = rounds.try_send(Round { data_dir, postmaster, is_primary: self.role() == Role::Primary });
         }
         if let Some(pid) = postmaster.filter(|_| state.connecting.as_ref().is_none_or(|task| task.is_finished())) {
-            let (host, port) = self.local_address(Protocol::Sql);
+            let (host, port) = self.0.connector.local_address(Protocol::Sql);
             state.connecting = Some(tokio::spawn(connection::check(host, port, pid, checks.connection.clone())));
         }
     }

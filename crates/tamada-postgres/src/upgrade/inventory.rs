@@ -50,7 +50,7 @@ pub(super) async fn names(client: &mut Client, sql: &str) -> Result<Vec<String>,
 
 impl Postgres {
     pub(super) async fn upgrade_session(&self, database: Option<&str>) -> Result<Client, PgError> {
-        let mut client = self.connect_to_database("upgrade", StatementTimeout::Unlimited, database).await?;
+        let mut client = self.0.connector.connect_to_database("upgrade", StatementTimeout::Unlimited, database).await?;
         client.timeout = Some(QUERY_TIMEOUT);
         Ok(client)
     }

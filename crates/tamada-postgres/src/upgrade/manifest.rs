@@ -41,7 +41,7 @@ impl Postgres {
     /// On the leader, after `pg_upgrade --link` from `old` to `new`. Replaces an earlier manifest.
     pub(crate) async fn build_manifest(&self, old: &Path, new: &Path, cancel: &CancelToken) -> Result<(), PgError> {
         let (old, new, path, cancel) = (old.to_owned(), new.to_owned(), self.manifest_path(), cancel.clone());
-        let built = self.await_files(move || build::build(&old, &new, &path, &cancel)).await?;
+        let built = self.0.files.watched(move || build::build(&old, &new, &path, &cancel)).await?;
         if built.is_err() {
             self.remove_manifest().await?;
         }
@@ -63,7 +63,7 @@ impl Postgres {
         let source = self.0.manifest_source.get().ok_or_else(|| not_fetched("no REST client is set up"))?;
         let (sender, receiver) = mpsc::channel(1);
         let (old, new, token) = (old.to_owned(), new.to_owned(), cancel.clone());
-        let linking = self.await_files(move || link::link(Chunks(Bytes::new(), receiver), &old, &new, &token));
+        let linking = self.0.files.watched(move || link::link(Chunks(Bytes::new(), receiver), &old, &new, &token));
         tokio::pin!(linking);
         let fetched = tokio::select! {
             linked = &mut linking => return linked?,
@@ -77,7 +77,7 @@ impl Postgres {
     /// When the upgrade is committed or aborted.
     pub(crate) async fn remove_manifest(&self) -> Result<(), PgError> {
         let path = self.manifest_path();
-        self.await_files(move || remove(&path)).await?
+        self.0.files.watched(move || remove(&path)).await?
     }
 
     /// Only the first call has an effect.

@@ -77,7 +77,7 @@ impl Postgres {
     /// Its standard input is a file in memory that is both password file and service file: libpq skips what precedes
     /// the service's section. So no secret is on the command line, or is left on a disk.
     pub(super) fn client_program(&self, name: &'static str) -> Result<Program, PgError> {
-        let (config, (host, port)) = (self.config(), self.local_address(Protocol::Sql));
+        let (config, (host, port)) = (self.config(), self.0.connector.local_address(Protocol::Sql));
         let host = host.to_string();
         let mut lines = pgpass::lines(&pgpass::Server { host: &format!("{host},localhost"), port }, &config.superuser);
         let mut command = child::command(&self.tools().directory().join(name));

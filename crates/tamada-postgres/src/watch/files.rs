@@ -3,17 +3,19 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use tamada_model::Wait;
+use tamada_model::{PostgresConfig, Wait};
 use tamada_process::table;
 
-use crate::{PgError, Postgres};
+use super::Watches;
+use crate::PgError;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
-impl Postgres {
+impl Watches {
     /// Runs `work` on a thread of its own, and waits for as long as that thread runs now and then.
     pub(crate) async fn await_files<T: Send + 'static>(
         &self,
+        config: &PostgresConfig,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, PgError> {
         let thread = Arc::new(OnceLock::new());
@@ -24,8 +26,8 @@ impl Postgres {
         };
         let stalled = async {
             tokio::time::sleep(INTERVAL).await;
-            let mut watch = self.watch(Wait::Files);
-            watch.set_waits_for(format!("the disk of {}", self.data_dir().display()));
+            let mut watch = self.begin(Wait::Files, config.progress_timeout);
+            watch.set_waits_for(format!("the disk of {}", config.data_dir.display()));
             let mut before = None;
             while !watch.is_overdue() {
                 let now = thread.get().and_then(|thread| table::context_switches(*thread));
@@ -37,7 +39,7 @@ impl Postgres {
             PgError::Stalled(watch.expire())
         };
         tokio::select! {
-            done = self.0.disk.run(Duration::MAX, work) => done,
+            done = tamada_process::disk::run(Duration::MAX, work) => Ok(done?),
             error = stalled => Err(error),
         }
     }
