@@ -5,6 +5,7 @@
 pub mod backend;
 #[cfg(feature = "conformance")]
 pub mod conformance;
+pub mod key;
 pub mod kv;
 pub mod local_state;
 mod lock;
@@ -13,8 +14,10 @@ pub mod notify;
 mod outage;
 pub mod port;
 pub mod raw_key;
+mod update;
 
 pub use lock::interrupted;
 pub use port::{AuxiliaryKey, BoxFuture, Dcs, DcsError, Grant, LockResult, Renewal, WriteResult, citus_groups};
 pub use raw_key::RawKey;
 pub use tamada_dcs_lock::known::Reset;
+pub use update::{Change, UpdateError, update};

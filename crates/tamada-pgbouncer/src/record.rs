@@ -1,11 +1,12 @@
 //! The `pgbouncer` key in the DCS, which names what Tamada may have paused.
 
 use std::collections::BTreeSet;
+use std::future::ready;
 use std::time::Duration;
 
 use serde_json::{Value, json};
 use tamada_config::PgBouncerConfig;
-use tamada_dcs::{AuxiliaryKey, Dcs, DcsError, WriteResult};
+use tamada_dcs::{AuxiliaryKey, Change, Dcs, DcsError, UpdateError};
 use tamada_model::MemberName;
 use tamada_net::clock::Deadline;
 
@@ -54,26 +55,16 @@ pub(crate) async fn update(
     deadline: Deadline,
     change: impl Fn(Option<Record>) -> Option<Record>,
 ) -> Result<Option<Record>, DcsError> {
-    const KEY: AuxiliaryKey = AuxiliaryKey::PgBouncer;
-    while !deadline.has_passed() {
-        let key = dcs.read_auxiliary(KEY, deadline.left()).await?;
-        let before = key.as_ref().and_then(|key| Record::parse(&key.value));
+    let updated = tamada_dcs::update(dcs, AuxiliaryKey::PgBouncer, deadline, |key| {
+        let before = key.and_then(|key| Record::parse(&key.value));
         let after = change(before.clone()).filter(|record| !record.paused.is_empty());
-        let version = key.as_ref().map(|key| &key.version);
-        let result = match (&after, version) {
-            _ if after == before => return Ok(after),
-            (Some(record), _) => dcs.set_auxiliary(KEY, record.to_json(), version, deadline.left()).await,
-            (None, Some(version)) => dcs.delete_auxiliary(KEY, version, deadline.left()).await,
-            (None, None) => return Ok(None),
-        };
-        match result {
-            WriteResult::Done(_) => return Ok(after),
-            WriteResult::Conflict => {}
-            WriteResult::Indeterminate(why) => return Err(DcsError::unreachable(why)),
-            WriteResult::Failed(error) => return Err(error),
-        }
-    }
-    Err(DcsError::unreachable("timed out"))
+        let text = after.as_ref().map(Record::to_json);
+        ready(Ok(if after == before { Change::Keep(after) } else { Change::Write(text, after) }))
+    });
+    updated.await.map_err(|error: UpdateError| match error {
+        UpdateError::ReadFailed(error) | UpdateError::WriteFailed(error) => error,
+        UpdateError::Contended | UpdateError::Indeterminate(_) => DcsError::unreachable(error.to_string()),
+    })
 }
 
 #[cfg(test)]

@@ -4,8 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_dcs::{Dcs, WriteResult};
-use tamada_model::Document;
+use tamada_dcs::{Change, Dcs, UpdateError, WriteResult, key, update};
+use tamada_model::{Cluster, Document};
+use tamada_net::clock::Deadline;
 
 use crate::proxy::{Mode, Proxy};
 use crate::server::{Server, newest};
@@ -105,6 +106,52 @@ async fn a_swap_that_was_overwritten_after_a_lost_reply_is_indeterminate() {
     let (reply, overwritten) = tokio::join!(swap, tokio::time::timeout(TIMEOUT, overwrite));
     overwritten.expect("the first attempt is applied");
     assert!(matches!(reply, WriteResult::Indeterminate(_)), "{reply:?}");
+}
+
+fn counter(cluster: &Cluster) -> u64 {
+    cluster.config.as_ref().and_then(|config| config.value.get("counter")?.as_u64()).unwrap_or(0)
+}
+
+fn incremented(cluster: &Cluster) -> Document {
+    [("counter".to_owned(), (counter(cluster) + 1).into())].into_iter().collect()
+}
+
+#[tokio::test]
+async fn an_update_is_repeated_after_a_conflict_but_not_after_a_lost_reply() {
+    let Fixture { proxy, dcs, observer, .. } = &new_fixture().await;
+    done(observer.set_config(&Document::new(), None, TIMEOUT).await);
+    let stored = async || counter(&observer.read(TIMEOUT).await.expect("the observer reads"));
+
+    let overtaken_once = update(&**dcs, key::Config, Deadline::after(TIMEOUT), |cluster| async move {
+        if counter(&cluster) == 0 {
+            done(observer.set_config(&incremented(&cluster), None, TIMEOUT).await);
+        }
+        Ok::<_, ()>(Change::Write(incremented(&cluster), counter(&cluster)))
+    });
+    assert_eq!((overtaken_once.await, stored().await), (Ok(1), 2));
+
+    let always_overtaken = update(&**dcs, key::Config, Deadline::after(TIMEOUT), |cluster| async move {
+        done(observer.set_config(&cluster.config.as_ref().expect("it was written").value, None, TIMEOUT).await);
+        Ok::<_, ()>(Change::Write(incremented(&cluster), ()))
+    });
+    assert_eq!((always_overtaken.await, stored().await), (Err(UpdateError::Contended), 2));
+
+    // Another writer builds on the write whose reply is lost, so that nothing in the key shows that write.
+    proxy.set_for_existing(Mode::DropReplyTo("unclear/config"));
+    let unconfirmed = update(&**dcs, key::Config, Deadline::after(TWO_ATTEMPTS), |cluster| async move {
+        Ok::<_, ()>(Change::Write(incremented(&cluster), ()))
+    });
+    let overwrite = async {
+        while stored().await == 2 {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        let cluster = observer.read(TIMEOUT).await.expect("the observer reads");
+        done(observer.set_config(&incremented(&cluster), None, TIMEOUT).await);
+    };
+    let (result, overwritten) = tokio::join!(unconfirmed, tokio::time::timeout(TIMEOUT, overwrite));
+    overwritten.expect("the first attempt is applied");
+    assert!(matches!(result, Err(UpdateError::Indeterminate(_))), "{result:?}");
+    assert_eq!(stored().await, 4);
 }
 
 /// Every member writes the same value, so the writer cannot be identified.
