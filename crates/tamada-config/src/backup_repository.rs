@@ -80,6 +80,12 @@ fn plain(name: &str) -> String {
     name.replace(|c: char| !c.is_alphanumeric() && !"-_.".contains(c), "_")
 }
 
+/// Whether a stanza in the DCS or in a command may have this name: a letter or a digit of any script, followed by those
+/// and `-_.`. pgBackRest accepts any text, even `../a`, and builds paths from it.
+pub fn is_stanza_name(name: &str) -> bool {
+    name.starts_with(char::is_alphanumeric) && plain(name) == name
+}
+
 /// Gives pgBackRest the agent's file, and turns archiving on. What the operator has set wins, with a warning.
 pub(crate) fn apply(postgres: &mut PostgresConfig, dynamic: &Document, effective: &Document) -> Option<String> {
     let url = url(dynamic)?;

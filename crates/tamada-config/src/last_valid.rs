@@ -86,10 +86,7 @@ fn check_dynamic(row: &Row, value: &Value) -> Result<(), String> {
     if row.path == "backup.repository" {
         return scalar_text(value).parse::<tamada_model::RepositoryUrl>().map(drop).map_err(|error| error.to_string());
     }
-    let is_name = |text: &str| {
-        text.starts_with(char::is_alphanumeric) && text.chars().all(|c| c.is_alphanumeric() || "-_.".contains(c))
-    };
-    match row.path == "backup.pgbackrest.stanza" && !is_name(&scalar_text(value)) {
+    match row.path == "backup.pgbackrest.stanza" && !crate::backup_repository::is_stanza_name(&scalar_text(value)) {
         true => Err("is not a name of letters, digits and `-_.`".to_owned()),
         false => Ok(()),
     }

@@ -357,8 +357,7 @@ fn repository(text: &str) -> Result<RepositoryUrl, String> {
 }
 
 fn stanza(text: &str) -> Result<String, &'static str> {
-    let is_name =
-        text.starts_with(char::is_alphanumeric) && text.chars().all(|c| c.is_alphanumeric() || "-_.".contains(c));
+    let is_name = tamada_config::backup_repository::is_stanza_name(text);
     is_name.then(|| text.to_owned()).ok_or("expected a name of letters, digits and `-_.`")
 }
 

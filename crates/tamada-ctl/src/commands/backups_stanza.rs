@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use tamada_config::backup_repository::{is_stanza_name, url};
 use tamada_config::restored::as_copy;
 use tamada_model::Document;
 use tamada_net::clock::Deadline;
@@ -65,12 +66,11 @@ async fn take_over(ctx: &mut Context, args: &Args, named: &NamedCluster) -> Resu
 }
 
 async fn move_to(ctx: &mut Context, args: &Args, named: &NamedCluster, stanza: &str) -> Result<(), Failure> {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
-    if !stanza.starts_with(|c: char| c.is_ascii_alphanumeric()) || !stanza.chars().all(is_plain) {
+    if !is_stanza_name(stanza) {
         return Err(Failure::command("--new must begin with a letter or a digit, and have only those and `-_.`"));
     }
     let before = named.config_in_force();
-    let Some(repository) = tamada_config::backup_repository::url(&before) else {
+    let Some(repository) = url(&before) else {
         return Err(refusal("the cluster has no backup.repository").with_hints([
             "with a pgbackrest.conf of your own, change the stanza there and in archive_command".to_owned(),
         ]));
