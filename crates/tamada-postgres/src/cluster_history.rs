@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use tamada_model::{Catalog, Cluster, Lineage, PostgresFacts, RecoveryStatus, SystemId, Timeline};
+use tamada_model::{Cluster, Lineage, PostgresFacts, RecoveryStatus, SystemId, Timeline};
 
 use crate::inspect::history;
 use crate::job::reserve_timeline;
@@ -16,6 +16,13 @@ pub(crate) struct ClusterHistory {
     foreign: BTreeSet<Timeline>,
 }
 
+impl ClusterHistory {
+    /// `None` if it is unknown, or the cluster has another system ID.
+    pub fn own(&self, system_id: SystemId) -> Option<Lineage> {
+        self.own.clone().filter(|_| self.system_id == Some(system_id))
+    }
+}
+
 /// The history of the running server.
 fn local_history(facts: &PostgresFacts) -> Option<Lineage> {
     let timeline = match &facts.probe.live()?.recovery {
@@ -26,7 +33,7 @@ fn local_history(facts: &PostgresFacts) -> Option<Lineage> {
 }
 
 impl Postgres {
-    /// Called in each HA cycle. Every later reading of the repository is [led by](Catalog::led_by) this history.
+    /// Called in each HA cycle. Every later reading of the repository is [led by](tamada_model::Catalog::led_by) this history.
     /// `foreign` is what the primary has last found there.
     pub fn set_cluster_history(&self, cluster: &Cluster, facts: &PostgresFacts, foreign: &[u32]) {
         let config = self.config();
@@ -43,19 +50,6 @@ impl Postgres {
         let is_foreign = |timeline: &Timeline| own.as_ref().is_none_or(|own| own.span(*timeline).is_none());
         let foreign = foreign.iter().copied().filter_map(Timeline::new).filter(is_foreign).collect();
         self.0.cluster_history.set(ClusterHistory { system_id: cluster.system_id(), own, foreign });
-    }
-
-    /// `None` if it is unknown, or the cluster has another system ID.
-    pub(crate) fn own_history(&self, system_id: SystemId) -> Option<Lineage> {
-        self.0.cluster_history.with(|known| known.own.clone().filter(|_| known.system_id == Some(system_id)))
-    }
-
-    /// Every catalog passes through this, after the archive is listed and before anything is chosen from it.
-    pub(crate) fn with_own_history(&self, catalog: Catalog) -> Catalog {
-        match self.own_history(catalog.system_id) {
-            Some(own) => catalog.led_by(&own),
-            None => catalog,
-        }
     }
 
     /// Hides the foreign history files from an operator's `restore_command`. With one of them, a standby that is behind

@@ -20,7 +20,7 @@ use tamada_model::{Credentials, PostgresConfig, RecoveryPoint, RestorePlan, Stat
 use tamada_pg_client::os_user_name;
 use tokio::sync::watch;
 
-use crate::{CancelToken, JobHandle, PgError, Postgres};
+use crate::{CancelToken, JobHandle, PgBackRest, PgError, Postgres};
 use restore::ReplayEnd;
 use server::Server;
 pub use verify::Verified;
@@ -57,8 +57,9 @@ impl fmt::Display for CopyProgress {
 
 /// Whatever the result of its other methods, the files stay until [`RestoredCopy::remove`] is called.
 pub struct RestoredCopy {
-    /// The member's instance. It reads the repository.
+    /// The instance whose programs and settings the copy takes.
     member: Postgres,
+    repository: PgBackRest,
     /// The same programs with the copy's data directory and socket. Its waits and its progress are not the member's.
     own: Postgres,
     directory: PathBuf,
@@ -68,12 +69,12 @@ pub struct RestoredCopy {
 impl Postgres {
     /// The copy of `pitr --beside`, whether it exists or not. Only connections depend on the port.
     pub fn copy_beside(&self, port: u16) -> RestoredCopy {
-        RestoredCopy::new(self, "beside", port)
+        RestoredCopy::new(self, self.pgbackrest(), "beside", port)
     }
 }
 
 impl RestoredCopy {
-    fn new(member: &Postgres, name: &str, port: u16) -> Self {
+    fn new(member: &Postgres, repository: &PgBackRest, name: &str, port: u16) -> Self {
         let config = member.config();
         let data_dir = std::path::absolute(&config.data_dir).unwrap_or_else(|_| config.data_dir.clone());
         let directory = data_dir.with_added_extension("copies").join(name);
@@ -91,7 +92,7 @@ impl RestoredCopy {
         };
         let own = Postgres::new(config, member.tools().major());
         own.0.connector.addresses.set(crate::address::Addresses::of_socket(&directory, port));
-        Self { member: member.clone(), own, directory, server: None }
+        Self { member: member.clone(), repository: repository.clone(), own, directory, server: None }
     }
 
     pub fn directory(&self) -> &Path {
@@ -109,7 +110,7 @@ impl RestoredCopy {
         let work = async {
             self.restore_and_promote(plan, ReplayEnd::Target, progress).await?;
             let handle = JobHandle::new(State::Starting);
-            if let Some(exact) = self.own.plan_without_overshoot(plan, &self.member, &handle).await? {
+            if let Some(exact) = self.own.plan_without_overshoot(plan, &self.repository, &handle).await? {
                 self.restore_and_promote(&exact, ReplayEnd::Target, progress).await?;
             }
             self.roll_back_prepared_transactions().await?;

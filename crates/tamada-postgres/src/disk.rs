@@ -70,6 +70,8 @@ pub(crate) struct Disk {
     pub programs: ThreadLimit,
     /// For the standbys' requests for the manifest of a major upgrade.
     pub manifest: ThreadLimit,
+    /// For the files that configure pgBackRest, whose writes must stay in order.
+    pub pgbackrest_config: ThreadLimit,
     /// For the reads of `pg_hba.conf` that operators request.
     pub hba_reads: ThreadLimit,
     /// For the directory in which PostgreSQL parses proposed rules.
@@ -86,6 +88,7 @@ impl Default for Disk {
             records: ThreadLimit::new(1),
             programs: ThreadLimit::new(1),
             manifest: ThreadLimit::new(2),
+            pgbackrest_config: ThreadLimit::new(1),
             hba_reads: ThreadLimit::new(1),
             hba_checks: ThreadLimit::new(1),
         }

@@ -13,6 +13,7 @@
 //! | what is written to `postgresql.conf` | `configure/` |
 //! | how an interrupted clone or rewind is detected | `markers.rs` |
 //! | how the agent logs in to restored data, and sets its roles | `roles/` |
+//! | backups, and what a repository holds | [`PgBackRest`] |
 //! | which files a clone or rewind may remove | `storage/` |
 
 mod address;
@@ -73,7 +74,7 @@ pub use inspect::trials::{ArchiveTrial, PrimarySettings};
 pub use inspect::upkeep::{SlotUsage, Upkeep};
 pub use job::{BackedUpSettings, PlannedRestore, RestorePlanner};
 pub use job::{CancelToken, Cancellation, JobHandle, JobProgress, REWIND_FUNCTIONS};
-pub use pgbackrest::{RecordReader, TrialAction, TrialError, TrialResult, repository_variables};
+pub use pgbackrest::{PgBackRest, RecordReader, TrialAction, TrialError, TrialResult, repository_variables};
 pub use probe::ProbeOptions;
 pub use process::primary::{RunningPrimary, RunningServer};
 pub use roles::{ADOPTED_ROLE_COMMENT, ADOPTED_ROLES};

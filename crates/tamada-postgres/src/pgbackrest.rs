@@ -1,4 +1,4 @@
-//! Reads a pgBackRest repository: its backups, its archived WAL, and the last commit in that WAL.
+//! Runs pgBackRest. This file reads a repository: its backups, its archived WAL, and the last commit in that WAL.
 //!
 //! Everything is read through pgBackRest, so remote, compressed and encrypted repositories work as local ones do.
 
@@ -15,6 +15,7 @@ pub mod tail;
 mod trial;
 
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::Value;
@@ -24,8 +25,17 @@ use tamada_model::{
 };
 use tamada_net::clock::Deadline;
 use tamada_process::{child, foreign_variables, pasteable};
+use tokio::sync::Mutex;
 
-use crate::{PgError, Postgres, session_settings};
+use crate::cluster_history::ClusterHistory;
+use crate::connect::Connector;
+use crate::disk::FileOps;
+use crate::guarded::Guarded;
+use crate::markers::Markers;
+use crate::state::DataState;
+use crate::supervisor::SharedConfig;
+use crate::tools::Tools;
+use crate::{PgError, session_settings};
 pub(crate) use archive::ArchivedHistory;
 pub(crate) use config_file::managed;
 pub use config_file::repository_variables;
@@ -36,17 +46,82 @@ pub use trial::{TrialAction, TrialError, TrialResult};
 /// An object store may need this long to list a large archive.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-impl Postgres {
+/// pgBackRest with one configuration and stanza. Clones are cheap, and take turns with each other.
+#[derive(Clone)]
+pub struct PgBackRest {
+    config: SharedConfig,
+    /// The one repository that this clone uses, if it is from [`Self::repositories`].
+    repo: Option<u32>,
+    tools: Tools,
+    markers: Markers,
+    files: FileOps,
+    connector: Connector,
+    data: Guarded<DataState>,
+    history: Guarded<ClusterHistory>,
+    turns: Arc<Turns>,
+}
+
+#[derive(Default)]
+struct Turns {
+    /// Held while pgBackRest lists only the backups, which any REST client may ask for.
+    listing_backups: Mutex<()>,
+    /// Held while pgBackRest reads the WAL archive too.
+    reading_archive: Mutex<()>,
+    /// Held while the files of a proposed configuration exist.
+    trial: Mutex<()>,
+}
+
+impl PgBackRest {
+    pub(crate) fn new(
+        config: &SharedConfig,
+        tools: &Tools,
+        markers: &Markers,
+        files: &FileOps,
+        connector: &Connector,
+        data: &Guarded<DataState>,
+        history: &Guarded<ClusterHistory>,
+    ) -> Self {
+        Self {
+            config: config.clone(),
+            repo: None,
+            tools: tools.clone(),
+            markers: markers.clone(),
+            files: files.clone(),
+            connector: connector.clone(),
+            data: data.clone(),
+            history: history.clone(),
+            turns: Arc::default(),
+        }
+    }
+
+    /// Reads the repository of `config`, from which a new cluster is restored, through files of its own. Neither the
+    /// local data nor this cluster's history says anything about that repository.
+    pub fn for_source(&self, mut config: PostgresConfig) -> Self {
+        if let Some(tool) = &mut config.pgbackrest
+            && let Some(managed) = &mut tool.managed
+        {
+            managed.directory.as_mut_os_string().push(".source");
+            tool.config = Some(managed.config_file());
+        }
+        let (config, data, history) = (Guarded::new(Arc::new(config)), Guarded::default(), Guarded::default());
+        Self::new(&config, &self.tools, &self.markers, &self.files, &self.connector, &data, &history)
+    }
+
+    /// Whether both use the same stanza in the same `backup.repository`.
+    pub(crate) fn has_place_of(&self, other: &Self) -> bool {
+        place(&self.config.get()) == place(&other.config.get())
+    }
+
     /// Reads the repository. Calls take turns, so that many requests cannot start many processes.
-    pub async fn backup_catalog(&self, depth: CatalogDepth) -> Result<Catalog, CatalogError> {
+    pub async fn catalog(&self, depth: CatalogDepth) -> Result<Catalog, CatalogError> {
         let repository = self.repository().map_err(|_| CatalogError::NotConfigured)?;
         let lock = match depth {
-            CatalogDepth::BackupsOnly => &self.0.listing_backups,
-            CatalogDepth::WithArchive | CatalogDepth::AllRepositories => &self.0.reading_archive,
+            CatalogDepth::BackupsOnly => &self.turns.listing_backups,
+            CatalogDepth::WithArchive | CatalogDepth::AllRepositories => &self.turns.reading_archive,
         };
         let read = async {
             let _turn = tokio::time::timeout(TIMEOUT, lock.lock()).await;
-            self.write_pgbackrest_config().await?;
+            self.write_config().await?;
             match depth {
                 CatalogDepth::BackupsOnly | CatalogDepth::WithArchive => self.read_catalog(repository, depth).await,
                 CatalogDepth::AllRepositories => Box::pin(self.read_all_catalogs(repository)).await,
@@ -57,22 +132,22 @@ impl Postgres {
 
     /// A clone for each repository in pgBackRest's configuration, beginning with the one that restores use.
     pub async fn repositories(&self) -> Result<Vec<Self>, PgError> {
-        self.write_pgbackrest_config().await?;
+        self.write_config().await?;
         let numbers = self.repository()?.numbers().await.map_err(backup::explain)?;
         Ok(match numbers.len() {
             0 | 1 => vec![self.clone()],
-            _ => numbers.into_iter().map(|number| Self(self.0.clone(), Some(number))).collect(),
+            _ => numbers.into_iter().map(|number| Self { repo: Some(number), ..self.clone() }).collect(),
         })
     }
 
     /// The text, with the name of this clone's repository if that is one of several.
     pub fn about_repository(&self, text: impl std::fmt::Display) -> String {
-        self.1.map_or_else(|| text.to_string(), |number| format!("repo{number}: {text}"))
+        self.repo.map_or_else(|| text.to_string(), |number| format!("repo{number}: {text}"))
     }
 
     /// The backups and the archived segments. Unlike the search for the last commit, this needs no data directory.
     pub(crate) async fn catalog_without_tails(&self) -> Result<Catalog, PgError> {
-        self.write_pgbackrest_config().await?;
+        self.write_config().await?;
         let mut repository = self.repository()?;
         let stanza = self.read_stanza(&mut repository).await?;
         Ok(self.with_own_history(archive::read(&repository, stanza).await?))
@@ -83,24 +158,32 @@ impl Postgres {
         let mut repository = self.repository()?;
         let info::Stanza { catalog, archives, .. } = self.read_stanza(&mut repository).await?;
         let path = format!("backup/{}/{}/backup.manifest", catalog.stanza, plan.backup);
-        let (text, data_dir) = (repository.run(&["repo-get", &path]).await?, self.data_dir());
+        let (text, data_dir) = (repository.run(&["repo-get", &path]).await?, self.files.data_dir());
         // The manifest lists every file of the backup, so parsing it must not hold up the HA loop.
-        let manifest = self.0.disk.run(TIMEOUT, move || manifest::parse(&text, &data_dir)).await?;
+        let manifest = self.files.disk.run(TIMEOUT, move || manifest::parse(&text, &data_dir)).await?;
         let manifest = manifest.ok_or_else(|| {
             PgError::Misconfigured(format!("{path} in the repository is damaged: choose another backup with --set"))
         })?;
-        let own = self.own_history(catalog.system_id);
+        let own = self.history.with(|history| history.own(catalog.system_id));
         Ok((manifest, archive::history(&repository, &archives, plan.timeline, own).await?))
     }
 
-    pub(crate) fn pgbackrest(&self) -> Result<PgBackRestConfig, PgError> {
-        let configured = self.config().pgbackrest.clone();
-        let configured = configured.map(|config| PgBackRestConfig { repo: self.1.or(config.repo), ..config });
+    pub(crate) fn tool(&self) -> Result<PgBackRestConfig, PgError> {
+        let configured = self.config.get().pgbackrest.clone();
+        let configured = configured.map(|config| PgBackRestConfig { repo: self.repo.or(config.repo), ..config });
         configured.ok_or_else(|| PgError::Misconfigured(CatalogError::NotConfigured.to_string()))
     }
 
     fn repository(&self) -> Result<Repository, PgError> {
-        Ok(Repository { config: self.pgbackrest()?, deadline: Deadline::after(TIMEOUT), major: self.major() })
+        Ok(Repository { config: self.tool()?, deadline: Deadline::after(TIMEOUT), major: self.connector.major() })
+    }
+
+    /// Every catalog passes through this, after the archive is listed and before anything is chosen from it.
+    fn with_own_history(&self, catalog: Catalog) -> Catalog {
+        match self.history.with(|history| history.own(catalog.system_id)) {
+            Some(own) => catalog.led_by(&own),
+            None => catalog,
+        }
     }
 
     /// The later commands use the repository that was read.
@@ -108,7 +191,11 @@ impl Postgres {
         let mut stanza = info::parse(&repository.json(&["info"]).await?, &repository.config.stanza)?;
         repository.config.repo = Some(stanza.catalog.repo);
         // Only a backup shows the size of the archived segments.
-        if let Some(size) = self.segment_size().and_then(SegmentSize::new).filter(|_| stanza.catalog.backups.is_empty())
+        if let Some(size) = self
+            .data
+            .with(|data| data.segment_size())
+            .and_then(SegmentSize::new)
+            .filter(|_| stanza.catalog.backups.is_empty())
         {
             stanza.catalog.segment_size = size;
         }
@@ -156,7 +243,7 @@ fn why_unreadable(error: &PgError) -> String {
 }
 
 /// The stanza and its `backup.repository`.
-pub(crate) fn place(config: &PostgresConfig) -> Option<(&str, &RepositoryUrl)> {
+fn place(config: &PostgresConfig) -> Option<(&str, &RepositoryUrl)> {
     Some((&config.pgbackrest.as_ref()?.stanza, &managed(config)?.url))
 }
 

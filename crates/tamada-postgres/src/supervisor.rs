@@ -18,6 +18,7 @@ use crate::disk::{Disk, FileOps};
 use crate::guarded::Guarded;
 use crate::inspect::sender_names::SenderNames;
 use crate::markers::Markers;
+use crate::pgbackrest::PgBackRest;
 use crate::process::binary::Installed;
 use crate::process::postmaster::Postmaster;
 use crate::process::tool_run::CurrentRun;
@@ -31,11 +32,7 @@ pub(crate) type SharedConfig = Guarded<Arc<PostgresConfig>>;
 
 /// The local PostgreSQL instance. Clones are cheap and share all state.
 #[derive(Clone)]
-pub struct Postgres(
-    pub(crate) Arc<Inner>,
-    /// The one pgBackRest repository that this clone uses, if it is from [`Self::repositories`].
-    pub(crate) Option<u32>,
-);
+pub struct Postgres(pub(crate) Arc<Inner>);
 
 pub(crate) struct Inner {
     pub tools: Tools,
@@ -44,6 +41,7 @@ pub(crate) struct Inner {
     pub disk: Arc<Disk>,
     pub files: FileOps,
     pub connector: Connector,
+    pgbackrest: PgBackRest,
     pub stall: crate::stall::Checks,
     pub callbacks: Callbacks,
     pub watches: Arc<Watches>,
@@ -53,10 +51,6 @@ pub(crate) struct Inner {
     /// The running postmaster, if one is known.
     pub postmaster: watch::Sender<Option<Arc<Postmaster>>>,
     pub heartbeat: crate::heartbeat::Heartbeat,
-    /// Held while pgBackRest lists only the backups, which any REST client may ask for.
-    pub listing_backups: tokio::sync::Mutex<()>,
-    /// Held while pgBackRest reads the WAL archive too.
-    pub reading_archive: tokio::sync::Mutex<()>,
     /// Held while the copy of a verification exists.
     pub verifying: tokio::sync::Mutex<()>,
     /// Held while the flag file of the implied `restore_command` is created or removed.
@@ -141,6 +135,8 @@ impl Postgres {
         let (disk, watches) = (Arc::default(), Arc::default());
         let files = FileOps::new(&config, &disk, &watches);
         let connector = Connector::new(&config, &tools, &files, &data, postmaster.subscribe());
+        let cluster_history = Guarded::default();
+        let pgbackrest = PgBackRest::new(&config, &tools, &markers, &files, &connector, &data, &cluster_history);
         let inner = Inner {
             tools,
             markers,
@@ -148,6 +144,7 @@ impl Postgres {
             disk,
             files,
             connector,
+            pgbackrest,
             stall: Default::default(),
             callbacks: Callbacks::default(),
             watches,
@@ -156,8 +153,6 @@ impl Postgres {
             restore_planner: Default::default(),
             postmaster,
             heartbeat: Default::default(),
-            listing_backups: tokio::sync::Mutex::new(()),
-            reading_archive: tokio::sync::Mutex::new(()),
             verifying: tokio::sync::Mutex::new(()),
             changing_wal_flag: Arc::default(),
             jobs: Arc::default(),
@@ -172,7 +167,7 @@ impl Postgres {
             conf: Guarded::default(),
             lifecycle: Guarded::default(),
             member_hosts: Guarded::default(),
-            cluster_history: Guarded::default(),
+            cluster_history,
             sender_names: Guarded::default(),
             aliases: Guarded::default(),
             source_name: Guarded::default(),
@@ -185,7 +180,7 @@ impl Postgres {
             has_unproven_clone: Guarded::default(),
             config,
         };
-        Self(Arc::new(inner), None)
+        Self(Arc::new(inner))
     }
 
     pub(crate) fn config(&self) -> Arc<PostgresConfig> {
@@ -195,6 +190,10 @@ impl Postgres {
     pub(crate) fn replace_config(&self, config: PostgresConfig) {
         self.tools().accept_placeholder(&config.bin_dir);
         self.0.config.set(Arc::new(config));
+    }
+
+    pub fn pgbackrest(&self) -> &PgBackRest {
+        &self.0.pgbackrest
     }
 
     pub(crate) fn tools(&self) -> &Tools {

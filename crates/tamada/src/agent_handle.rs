@@ -92,7 +92,7 @@ impl AgentHandle for ChannelHandle {
     fn backups(&self, depth: CatalogDepth) -> CatalogFuture {
         let (postgres, metrics) = (self.postgres.clone(), self.agent_metrics.backups.clone());
         Box::pin(async move {
-            let listing = postgres.backup_catalog(depth).await;
+            let listing = postgres.pgbackrest().catalog(depth).await;
             metrics.record(&listing);
             listing
         })

@@ -158,7 +158,7 @@ impl Postgres {
     }
 
     async fn converge_pgbackrest(&self) {
-        let problem = self.write_pgbackrest_config().await.err().map(|error| {
+        let problem = self.pgbackrest().write_config().await.err().map(|error| {
             self.converge_within(SLOW_RETRY);
             ("pgbackrest.conf".to_owned(), format!("cannot write pgBackRest's configuration: {}", error.with_causes()))
         });

@@ -52,7 +52,7 @@ impl RestoredCopy {
         progress: &watch::Sender<CopyProgress>,
     ) -> Result<WalFilter, PgError> {
         self.remove().await?;
-        let (manifest, archived) = self.member.read_backup(plan).await?;
+        let (manifest, archived) = self.repository.read_backup(plan).await?;
         self.own.files(|config| create(&config.data_dir).map_err(PgError::file("creating", &config.data_dir))).await?;
         self.run_restore(self.restore_command(plan, &manifest)?, progress).await?;
         let directory = self.directory.clone();
@@ -79,7 +79,7 @@ impl RestoredCopy {
     }
 
     fn restore_command(&self, plan: &RestorePlan, manifest: &Manifest) -> Result<Command, PgError> {
-        let (tool, directory) = (self.member.pgbackrest()?, self.directory.display());
+        let (tool, directory) = (self.repository.tool()?, self.directory.display());
         let mut command = pgbackrest::command(&tool, "restore");
         // A restore empties the spool directory, which the member's archiver may be using.
         let paths = [("pg1", "data"), ("spool", "spool"), ("lock", "lock")];

@@ -85,7 +85,7 @@ impl RestoredCopy {
         if self.own.major() >= PgMajor::of(18) {
             set("max_active_replication_origins", "1000");
         }
-        let fetch = pgbackrest::restore_command(&self.member.pgbackrest()?, &data_dir);
+        let fetch = pgbackrest::restore_command(&self.repository.tool()?, &data_dir);
         set("restore_command", &format!("{fetch} {ASK_AGENT}"));
         set("recovery_target_timeline", &plan.timeline.to_string());
         if end == ReplayEnd::Target {

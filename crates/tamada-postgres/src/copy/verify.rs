@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use super::restore::ReplayEnd;
 use super::{CopyProgress, RestoredCopy};
 use crate::tools::Tool;
-use crate::{CancelToken, PgError, Postgres, session_settings};
+use crate::{CancelToken, PgBackRest, PgError, Postgres, session_settings};
 
 /// Only a part of the socket's name.
 const PORT: u16 = 5432;
@@ -50,12 +50,13 @@ impl Postgres {
     /// await it instead of dropping it.
     pub async fn verify_backup(
         &self,
+        repository: &PgBackRest,
         cluster: Option<SystemId>,
         cancel: &CancelToken,
         progress: &watch::Sender<CopyProgress>,
     ) -> Result<Verified, PgError> {
         let _turn = self.0.verifying.lock().await;
-        let mut copy = self.copy_to_verify();
+        let mut copy = self.copy_to_verify(repository);
         copy.remove().await?;
         let verified = copy.space_guard(cancel).run(Box::pin(copy.verify(cluster, progress))).await;
         let removed = copy.remove().await;
@@ -65,11 +66,11 @@ impl Postgres {
     /// Removes the copy of a verification during which the agent has died.
     pub async fn clean_up_verification(&self) -> Result<(), PgError> {
         let Ok(_turn) = self.0.verifying.try_lock() else { return Ok(()) };
-        self.copy_to_verify().remove().await
+        self.copy_to_verify(self.pgbackrest()).remove().await
     }
 
-    fn copy_to_verify(&self) -> RestoredCopy {
-        RestoredCopy::new(self, "verify", PORT)
+    fn copy_to_verify(&self, repository: &PgBackRest) -> RestoredCopy {
+        RestoredCopy::new(self, repository, "verify", PORT)
     }
 }
 
@@ -84,7 +85,7 @@ impl RestoredCopy {
             let place = self.own.tools().location();
             return Err(failure(format!("pg_amcheck is not in {place}: install PostgreSQL's contrib package")));
         }
-        let catalog = self.member.backup_catalog(CatalogDepth::WithArchive).await.map_err(failure)?;
+        let catalog = self.repository.catalog(CatalogDepth::WithArchive).await.map_err(failure)?;
         catalog.check_system(cluster).map_err(failure)?;
         let covered = catalog.default_timeline().and_then(|timeline| catalog.cover_all_wal(timeline));
         let (Coverage { plan, backup, .. }, end) = covered.map_err(failure)?;

@@ -62,7 +62,7 @@ impl Postgres {
             match self.recover_restored_data(&name, &section, handle).await? {
                 Recovered::Promoted => {
                     if let Some(source) = source {
-                        self.remove_source_config(&source).await;
+                        source.remove_config().await;
                     }
                     return Ok(JobEnd::Done);
                 }

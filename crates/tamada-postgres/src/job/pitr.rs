@@ -110,7 +110,7 @@ impl Postgres {
         }
         let RestorePlan { target, backup, timeline } = plan.clone();
         let request = RestoreRequest { target, set: Some(backup), timeline: Some(timeline) };
-        let problem = match self.backup_catalog(CatalogDepth::WithArchive).await {
+        let problem = match self.pgbackrest().catalog(CatalogDepth::WithArchive).await {
             // The request has been compared with the time and the system identifier already.
             Ok(catalog) => catalog.cover(&request, None, Wall::from_micros(i64::MAX)).err().map(|why| why.to_string()),
             Err(error) => Some(error.to_string()),
@@ -122,7 +122,7 @@ impl Postgres {
     pub async fn archive_current_wal(&self) -> Outcome {
         // A restored cluster begins to archive after a while.
         let deadline = Deadline::after(ARCHIVE_TIMEOUT);
-        while self.withhold_stanza(None).await? {
+        while self.pgbackrest().withhold_stanza(None).await? {
             if deadline.has_passed() {
                 return Ok(JobEnd::Failed("this cluster does not own its stanza; see tamadactl doctor".into()));
             }

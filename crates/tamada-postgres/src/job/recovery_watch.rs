@@ -59,7 +59,7 @@ impl Postgres {
 
     /// `None` without a `backup` section, or if the repository cannot be read.
     async fn newest_archived_segment(&self) -> Option<String> {
-        let catalog = self.backup_catalog(CatalogDepth::WithArchive).await.ok()?;
+        let catalog = self.pgbackrest().catalog(CatalogDepth::WithArchive).await.ok()?;
         let foreign = catalog.foreign_timelines();
         let run = catalog.wal.iter().rfind(|run| !foreign.contains(&run.timeline))?;
         Some(catalog.segment_size.file_name(run.timeline, Lsn::new(run.end.bytes() - 1)))

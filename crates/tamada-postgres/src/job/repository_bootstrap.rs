@@ -13,7 +13,7 @@ use super::pitr::reserve_timelines;
 use super::{JobHandle, target_parameter};
 use crate::configure::files;
 use crate::inspect::history;
-use crate::{PgError, Postgres, bootstrap_record, pgbackrest};
+use crate::{PgBackRest, PgError, Postgres, bootstrap_record, pgbackrest};
 
 const RETRY: Duration = Duration::from_secs(5);
 
@@ -23,8 +23,8 @@ pub type RestorePlanner = Box<dyn Fn() -> BoxFuture<'static, Result<PlannedResto
 pub type Configure = Box<dyn FnOnce(BackedUpSettings) -> BoxFuture<'static, Result<(), String>> + Send>;
 
 pub struct PlannedRestore {
-    /// From [`Postgres::repository_reader`].
-    pub source: Postgres,
+    /// From [`PgBackRest::for_source`].
+    pub source: PgBackRest,
     pub plan: RestorePlan,
     /// Without it, all archived WAL of the plan's timeline is replayed.
     pub has_target: bool,
@@ -58,17 +58,6 @@ impl Postgres {
         self.0.restore_planner.get_or_init(|| planner);
     }
 
-    /// A handle that only reads the repository of `config`, through a pgBackRest configuration of its own.
-    pub fn repository_reader(&self, mut config: PostgresConfig) -> Postgres {
-        if let Some(tool) = &mut config.pgbackrest
-            && let Some(managed) = &mut tool.managed
-        {
-            managed.directory.as_mut_os_string().push(".source");
-            tool.config = Some(managed.config_file());
-        }
-        Postgres::new(config, self.tools().major())
-    }
-
     /// `None` after a pause in which `why` has shown the obstacle. To fail instead would end the agent, and the
     /// explanation with it.
     pub(super) async fn plan_bootstrap(&self, handle: &JobHandle) -> Result<Option<RepositoryBootstrap>, PgError> {
@@ -97,7 +86,7 @@ impl Postgres {
         };
         let planner = self.0.restore_planner.get().ok_or(PgError::Cancelled).map_err(stopped("wait"))?;
         let planned = planner().await?;
-        let (tool, plan, data_dir) = (planned.source.pgbackrest(), &planned.plan, self.data_dir());
+        let (tool, plan, data_dir) = (planned.source.tool(), &planned.plan, self.data_dir());
         let tool = tool.map_err(stopped("correct the configuration"))?;
         let (manifest, archived) = planned.source.read_backup(plan).await.map_err(stopped("check the repository"))?;
         if let Some(major) = manifest.major {
@@ -131,13 +120,13 @@ impl Postgres {
         let PlannedRestore { source, plan, highest_timeline, configure, .. } = planned;
         configure(self.files(|config| Ok(backed_up_settings(config))).await?).await.map_err(PgError::Misconfigured)?;
         let mut last = highest_timeline.number().saturating_add(TAKEOVER_SKIP - 1);
-        let mut is_in_use = pgbackrest::place(&self.config()) == pgbackrest::place(&source.config());
+        let mut is_in_use = self.pgbackrest().has_place_of(&source);
         // A copy's own stanza may exist too: an earlier copy has left it, or still uses it.
-        if !is_in_use && self.backup_catalog(CatalogDepth::BackupsOnly).await.is_ok() {
-            let ends = self.archive_ends().await?;
+        if !is_in_use && self.pgbackrest().catalog(CatalogDepth::BackupsOnly).await.is_ok() {
+            let ends = self.pgbackrest().archive_ends().await?;
             (is_in_use, last) = (true, ends.iter().map(|(timeline, _)| timeline.number()).fold(last, u32::max));
         }
-        self.withhold_stanza(Some(is_in_use)).await?;
+        self.pgbackrest().withhold_stanza(Some(is_in_use)).await?;
         self.files(move |config| {
             if let Some(text) = missing_history {
                 files::write(config, &config.data_dir.join("pg_wal").join(history::file_name(plan.timeline)), &text)?;
@@ -147,16 +136,10 @@ impl Postgres {
         })
         .await
     }
-
-    /// The source's configuration may hold keys that this cluster has no further use for.
-    pub(super) async fn remove_source_config(&self, source: &Postgres) {
-        let Some(directory) = pgbackrest::managed(&source.config()).map(|it| it.directory.clone()) else { return };
-        let _ = self.files(move |_| Ok(fs::remove_dir_all(directory))).await;
-    }
 }
 
 impl RepositoryBootstrap {
-    pub fn source(&self) -> Postgres {
+    pub fn source(&self) -> PgBackRest {
         self.planned.source.clone()
     }
 }

@@ -57,7 +57,7 @@ impl Postgres {
         if layout.wal_dir().is_some() || !layout.tablespace_mapping().is_empty() {
             return Err(refusal("postgresql.basebackup places the WAL or the tablespaces"));
         }
-        let catalog = self.catalog_without_tails().await?;
+        let catalog = self.pgbackrest().catalog_without_tails().await?;
         // The leader is asked second, so that its position is not before the end of the archive.
         let mut replication = self.0.connector.connect_replication_to(&leader.host, leader.port).await?;
         let identity = replication_commands::identify(&mut replication).await?;
@@ -102,7 +102,7 @@ impl Postgres {
     ) -> Result<Option<Replaces>, PgError> {
         let Some(clone) = self.plan_repository_clone(source, handle).await? else { return Ok(Some(replaces)) };
         let RepositoryClone { plan, prepared, leader_files } = clone;
-        let (tool, markers) = (self.pgbackrest()?, self.0.markers.clone());
+        let (tool, markers) = (self.pgbackrest().tool()?, self.0.markers.clone());
         self.files(move |config| {
             fstab::check_mounted(&config.data_dir).and_then(|()| replaces.check(&config.data_dir, &markers))
         })

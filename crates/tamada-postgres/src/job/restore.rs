@@ -57,7 +57,7 @@ impl Postgres {
         if !is_done {
             self.restore_and_pause(plan, handle).await?;
         }
-        if let Some(exact) = self.plan_without_overshoot(plan, self, handle).await? {
+        if let Some(exact) = self.plan_without_overshoot(plan, self.pgbackrest(), handle).await? {
             self.restore_and_pause(&exact, handle).await?;
             if let Some(damage) = self.find_damage().await? {
                 tracing::warn!(
@@ -84,7 +84,7 @@ impl Postgres {
         handle: &JobHandle,
     ) -> Result<Option<Wall>, PgError> {
         let found = tokio::select! {
-            found = self.last_transaction(self, plan, Wall::from_micros(i64::MAX), end) => found,
+            found = self.pgbackrest().last_transaction(self, plan, Wall::from_micros(i64::MAX), end) => found,
             () = handle.cancel.cancelled() => return Err(PgError::Cancelled),
         };
         let found = found.inspect_err(|error| tracing::warn!("cannot find the last commit: {}", error.with_causes()));
@@ -96,7 +96,7 @@ impl Postgres {
     /// The first segment of that timeline must be archived. Without it PostgreSQL would read the abandoned timeline's
     /// copy of the segment, and replay past the fork.
     pub async fn restore_as_standby(&self, plan: &RestorePlan, upstream: &Upstream, handle: &JobHandle) -> Outcome {
-        let tool = self.pgbackrest()?;
+        let tool = self.pgbackrest().tool()?;
         let plan = match self.plan_for_standby(&plan.backup, upstream).await {
             Ok(plan) => plan,
             Err(why) => return Ok(JobEnd::Deferred(format!("not restored yet: {why}"))),
@@ -123,7 +123,7 @@ impl Postgres {
     }
 
     async fn restore_and_pause(&self, plan: &RestorePlan, handle: &JobHandle) -> Result<(), PgError> {
-        let tool = self.pgbackrest()?;
+        let tool = self.pgbackrest().tool()?;
         self.restore_and_replay(&tool, plan, self.prepare_restore(plan, Vec::new()).await?, handle).await?;
         self.mark_restored_roles().await?;
         self.start_paused(&tool, plan, handle).await
@@ -134,7 +134,7 @@ impl Postgres {
         let (timeline, fork) = (history.timeline(), history.last_fork().ok_or("the primary is still on timeline 1")?);
         let target = RecoveryTarget::Lsn(fork);
         let request = RestoreRequest { target, set: Some(backup.to_owned()), timeline: Some(timeline) };
-        let catalog = self.backup_catalog(CatalogDepth::WithArchive).await.map_err(|error| error.to_string())?;
+        let catalog = self.pgbackrest().catalog(CatalogDepth::WithArchive).await.map_err(|error| error.to_string())?;
         // The current time matters only for a target time.
         match catalog.led_by(&history).cover(&request, None, Wall::default()) {
             Ok(coverage) => Ok(coverage.plan),

@@ -14,7 +14,7 @@ use tamada_pg_client::Row;
 
 use super::JobHandle;
 use crate::connect::StatementTimeout;
-use crate::{PgError, Postgres};
+use crate::{PgBackRest, PgError, Postgres};
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -25,18 +25,18 @@ const CATALOG: &str = "SELECT oid, datname, dattablespace, datconnlimit = -2 FRO
 
 impl Postgres {
     /// For a server that is paused at the plan's target. If it has overshot, returns the plan that stops directly after
-    /// the last transaction before that time. `member` reads the repository.
+    /// the last transaction before that time.
     pub(crate) async fn plan_without_overshoot(
         &self,
         plan: &RestorePlan,
-        member: &Postgres,
+        repository: &PgBackRest,
         handle: &JobHandle,
     ) -> Result<Option<RestorePlan>, PgError> {
         let RecoveryTarget::Time(time) = plan.target else { return Ok(None) };
         let Some(damage) = self.find_damage().await? else { return Ok(None) };
         let paused_at = self.recovery_point().await?.lsn;
         let found = tokio::select! {
-            found = member.last_transaction(self, plan, time, paused_at) => found,
+            found = repository.last_transaction(self, plan, time, paused_at) => found,
             () = handle.cancel.cancelled() => return Err(PgError::Cancelled),
         };
         let (lsn, _) = found.map_err(|error| {

@@ -42,7 +42,7 @@ impl Postgres {
         plan: &RestorePlan,
         of_primary: Vec<(String, PathBuf)>,
     ) -> Result<PreparedRestore, PgError> {
-        let (manifest, archived) = self.read_backup(plan).await?;
+        let (manifest, archived) = self.pgbackrest().read_backup(plan).await?;
         let of_data = self.0.data.with(|data| data.major);
         self.use_programs(of_data.or(manifest.major));
         let is_ancestor = self.descends_from(manifest.start.into()).await;

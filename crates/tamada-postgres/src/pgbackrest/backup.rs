@@ -3,14 +3,14 @@
 use tamada_model::{Backup, CatalogDepth, SystemId, Wait};
 use tokio::sync::watch;
 
-use super::{TIMEOUT, command, info};
+use super::{PgBackRest, TIMEOUT, command, info};
 use crate::process::tool_run::run_in_background;
 use crate::{CancelToken, PgError, Postgres, session_settings};
 
 /// pgBackRest's exit code for a command that must run on another host.
 const WRONG_HOST: &str = "72";
 
-impl Postgres {
+impl PgBackRest {
     /// Makes the stanza accept the running primary, and returns the cluster's backups. It is upgraded only if it has one
     /// of the cluster's `former` system IDs, because an upgrade of another cluster's stanza would stop that one's archiving.
     pub async fn prepare_stanza(
@@ -20,7 +20,7 @@ impl Postgres {
         may_create: bool,
         cancel: &CancelToken,
     ) -> Result<Vec<Backup>, PgError> {
-        self.write_pgbackrest_config().await?;
+        self.write_config().await?;
         let repository = self.repository()?;
         // The later steps are not cancelled: pgBackRest refuses a stanza that is half created.
         let info = cancel.unless_cancelled(repository.json(&["info"])).await.map_err(explain)?;
@@ -44,17 +44,18 @@ impl Postgres {
     /// Expires nothing. The checkpoint is a fast one, because the wait for a spread one looks like a hung repository.
     pub async fn take_backup(
         &self,
+        primary: &Postgres,
         kind: &str,
         cancel: &CancelToken,
         percent: &watch::Sender<Option<u8>>,
     ) -> Result<(), PgError> {
         // pgBackRest refuses a primary whose pg_control still has the timeline from before the promotion.
-        cancel.unless_cancelled(self.checkpoint_after_promote()).await?;
+        cancel.unless_cancelled(primary.checkpoint_after_promote()).await?;
         let kind = cancel.unless_cancelled(self.kind_with_own_base(kind)).await?;
-        let mut backup = command(&self.pgbackrest()?, "backup");
-        backup.env("PGOPTIONS", session_settings::options(self.major(), 0));
+        let mut backup = command(&self.tool()?, "backup");
+        backup.env("PGOPTIONS", session_settings::options(self.connector.major(), 0));
         backup.arg(format!("--type={kind}")).args(["--no-expire-auto", "--start-fast", "--log-level-console=detail"]);
-        run_in_background("taking a backup", backup, &cancel.watched_by(self, Wait::Backup), percent).await
+        run_in_background("taking a backup", backup, &cancel.watched_by(primary, Wait::Backup), percent).await
     }
 
     /// `full` if a backup of this kind would depend on one that is not in the cluster's history.
@@ -75,15 +76,16 @@ impl Postgres {
         Ok(help.lines().filter_map(|line| line.strip_prefix("current: ")).all(|value| ["true", "y"].contains(&value)))
     }
 
-    pub async fn expire_backups(&self, cancel: &CancelToken) -> Result<(), PgError> {
-        let mut expire = command(&self.pgbackrest()?, "expire");
+    pub async fn expire_backups(&self, member: &Postgres, cancel: &CancelToken) -> Result<(), PgError> {
+        let mut expire = command(&self.tool()?, "expire");
         expire.arg("--log-level-console=detail");
-        run_in_background("expiring backups", expire, &cancel.watched_by(self, Wait::Backup), &Default::default()).await
+        run_in_background("expiring backups", expire, &cancel.watched_by(member, Wait::Backup), &Default::default())
+            .await
     }
 
     /// Whether pgBackRest has left a backup or an expiry to the host of this clone's repository, which is one of several.
     pub fn is_left_to_repository_host(&self, error: &PgError) -> bool {
-        self.1.is_some() && matches!(error, PgError::Exited { code, .. } if code == WRONG_HOST)
+        self.repo.is_some() && matches!(error, PgError::Exited { code, .. } if code == WRONG_HOST)
     }
 }
 

@@ -9,10 +9,10 @@ use tamada_model::{
 };
 use tamada_net::clock::Deadline;
 
-use super::{Repository, TIMEOUT, archive, info, why_unreadable};
+use super::{PgBackRest, Repository, TIMEOUT, archive, info, why_unreadable};
 use crate::connect::StatementTimeout;
 use crate::inspect::history;
-use crate::{PgError, Postgres, storage, wal};
+use crate::{PgError, storage, wal};
 
 /// No client waits for this listing, and a large archive must not count as an unreadable one.
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(600);
@@ -41,7 +41,7 @@ impl Primary {
     }
 }
 
-impl Postgres {
+impl PgBackRest {
     /// `minimal_wal` is a position that was written with `wal_level=minimal`. No replay gets past it.
     ///
     /// # Errors
@@ -89,12 +89,12 @@ impl Postgres {
     }
 
     async fn primary(&self) -> Result<Primary, PgError> {
-        let mut client = self.0.connector.connect_locally("diagnostics", StatementTimeout::Short).await?;
+        let mut client = self.connector.connect_locally("diagnostics", StatementTimeout::Short).await?;
         let row = client.query_row(PRIMARY).await?;
         let timeline = row.get(1).and_then(|name| SegmentSize::DEFAULT.parse_file_name(&format!("{name:0<24.8}")));
         let (position, (timeline, _)) = row.lsn(0).zip(timeline).ok_or(PgError::Cancelled)?;
         let read = move |data_dir: &Path| Ok((history::lineage(data_dir, timeline), wal::unarchived(data_dir)?));
-        let (history, waiting) = self.files(move |config| read(&config.data_dir)).await?;
+        let (history, waiting) = self.files.run(move |config| read(&config.data_dir)).await?;
         let history = history.unwrap_or_else(|| Lineage::new([], timeline));
         let is_archiver_failing = row.boolean(3) && !waiting.is_empty();
         Ok(Primary { position, history, archives: row.boolean(2), waiting, is_archiver_failing })
@@ -107,7 +107,7 @@ impl Postgres {
         system: Option<SystemId>,
         now: Wall,
     ) -> Result<(Catalog, RepositoryCheck), PgError> {
-        self.write_pgbackrest_config().await?;
+        self.write_config().await?;
         let mut repository = self.repository()?;
         let mut stanza = self.read_stanza(&mut repository).await?;
         stanza.catalog.check_system(system).map_err(|why| PgError::Misconfigured(why.to_string()))?;
@@ -127,7 +127,7 @@ impl Postgres {
         }
         let late: Vec<_> = catalog.late_runs(now).iter().map(|run| (run.timeline, run.end)).collect();
         if !late.is_empty()
-            && let Some(_turn) = repository.deadline.limit(self.0.reading_archive.lock()).await
+            && let Some(_turn) = repository.deadline.limit(self.turns.reading_archive.lock()).await
         {
             self.read_tails_at(&repository, &mut catalog, late).await;
         }

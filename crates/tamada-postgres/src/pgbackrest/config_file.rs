@@ -6,16 +6,14 @@
 use std::collections::BTreeMap;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
-use std::sync::LazyLock;
 use std::time::Duration;
 use std::{fs, io};
 
+use super::PgBackRest;
+use crate::address::{self, Protocol};
+use crate::{PgError, supervisor};
 use tamada_model::{ManagedRepository, PostgresConfig};
 use tamada_pg_client::{dsn, passfile};
-use tamada_process::disk::ThreadLimit;
-
-use crate::address::{self, Protocol};
-use crate::{PgError, Postgres, supervisor};
 
 pub(super) const SERVICE: &str = "pgbackrest";
 const HEADER: &str = "# Written by Tamada, which overwrites any edit. Set backup.pgbackrest.options instead.\n";
@@ -29,24 +27,30 @@ pub(super) fn service_file(repository: &ManagedRepository) -> PathBuf {
     repository.directory.join("pg_service.conf")
 }
 
-impl Postgres {
+impl PgBackRest {
     /// Brings the files up to date. Does nothing with an operator's own configuration.
-    pub(crate) async fn write_pgbackrest_config(&self) -> Result<(), PgError> {
-        if managed(&self.config()).is_none() {
+    pub(crate) async fn write_config(&self) -> Result<(), PgError> {
+        if managed(&self.config.get()).is_none() {
             return Ok(());
         }
-        self.write_pgbackrest_files(None).await
+        self.write_files(None).await
+    }
+
+    /// For a source's configuration, which may hold keys that this cluster has no further use for.
+    pub(crate) async fn remove_config(&self) {
+        let Some(directory) = managed(&self.config.get()).map(|it| it.directory.clone()) else { return };
+        let _ = self.files.watched(move || fs::remove_dir_all(directory)).await;
     }
 
     /// A thread that hangs keeps its turn, and each reads the configuration only when it has the turn.
-    pub(super) async fn write_pgbackrest_files(&self, proposed: Option<PostgresConfig>) -> Result<(), PgError> {
-        static WRITER: LazyLock<ThreadLimit> = LazyLock::new(|| ThreadLimit::new(1));
-        let turn = tokio::time::timeout(TIMEOUT, WRITER.turn()).await.map_err(|_| PgError::TimedOut(TIMEOUT))?;
-        let postgres = self.clone();
+    pub(super) async fn write_files(&self, proposed: Option<PostgresConfig>) -> Result<(), PgError> {
+        let turn = self.files.disk.pgbackrest_config.turn();
+        let turn = tokio::time::timeout(TIMEOUT, turn).await.map_err(|_| PgError::TimedOut(TIMEOUT))?;
+        let (in_force, connector) = (self.config.clone(), self.connector.clone());
         let write = move || {
-            let config = proposed.map_or_else(|| postgres.config(), Into::into);
+            let config = proposed.map_or_else(|| in_force.get(), Into::into);
             let Some((tool, repository)) = config.pgbackrest.as_ref().zip(managed(&config)) else { return Ok(()) };
-            let (host, port) = postgres.0.connector.local_address(Protocol::Sql);
+            let (host, port) = connector.local_address(Protocol::Sql);
             let text = section("global", &global_options(repository))?
                 + &section("global:archive-get", &archive_get_options(repository))?
                 + &section(&tool.stanza, &stanza_options(&config, port))?;

@@ -6,7 +6,7 @@ use std::path::Path;
 use tamada_model::{CatalogDepth, Lineage, Lsn, RestorePlan, SegmentSize, WalBytes, Wall};
 use tamada_process::child;
 
-use super::{one_line, tail};
+use super::{PgBackRest, one_line, tail};
 use crate::inspect::history;
 use crate::tools::Tool;
 use crate::{PgError, Postgres};
@@ -20,9 +20,9 @@ struct Replayed {
     end: Lsn,
 }
 
-impl Postgres {
+impl PgBackRest {
     /// The position of the last commit, abort or `PREPARE TRANSACTION` up to `time`, or else the end of the backup;
-    /// and the time of that transaction. `server` has done the replay: it is this instance, or a restored copy.
+    /// and the time of that transaction. `server` has done the replay: it is the member's, or a restored copy.
     pub(crate) async fn last_transaction(
         &self,
         server: &Postgres,
@@ -30,7 +30,7 @@ impl Postgres {
         time: Wall,
         end: Lsn,
     ) -> Result<(Lsn, Option<Wall>), PgError> {
-        let catalog = self.backup_catalog(CatalogDepth::BackupsOnly).await;
+        let catalog = self.catalog(CatalogDepth::BackupsOnly).await;
         let catalog = catalog.map_err(|error| PgError::Misconfigured(error.to_string()))?;
         let backup = catalog.backups.iter().find(|backup| backup.label == plan.backup);
         let start = backup.ok_or_else(|| PgError::Misconfigured(format!("{} has expired", plan.backup)))?.stop_lsn;
@@ -39,9 +39,9 @@ impl Postgres {
         let lineage = file.unwrap_or_else(|| Lineage::new([], timeline));
         let replayed = Replayed { lineage, size: catalog.segment_size, start, end };
 
-        let directory = server.scratch_directory("replayed-wal").await?;
+        let directory = tail::scratch_directory(&server.0.files, &server.0.markers, "replayed-wal").await?;
         let found = self.search_backwards(&replayed, time, &directory).await;
-        self.files(move |_| fs::remove_dir_all(&directory).map_err(PgError::file("removing", &directory))).await?;
+        self.files.run(move |_| fs::remove_dir_all(&directory).map_err(PgError::file("removing", &directory))).await?;
         Ok(found?.map_or((start, None), |(lsn, at)| (lsn.max(start), Some(at))))
     }
 
@@ -61,7 +61,7 @@ impl Postgres {
             self.fetch_segment(&repository, &wal.lineage.segment_name(wal.size, segment), &path(segment)).await?;
             let after_next = segment + WalBytes::new(2 * length);
 
-            let mut command = child::command(&self.tools().path(Tool::PgWaldump));
+            let mut command = child::command(&self.tools.path(Tool::PgWaldump));
             command.env("TZ", "UTC").arg("--rmgr=Transaction").arg("--path").arg(directory);
             command.args([format!("--timeline={}", wal.lineage.timeline()), format!("--start={segment}")]);
             command.arg(format!("--end={}", after_next.min(wal.end)));
@@ -76,7 +76,7 @@ impl Postgres {
                 return Ok(Some(found));
             }
             let next = path(segment + WalBytes::new(length));
-            self.files(move |_| crate::configure::files::remove(&next)).await?;
+            self.files.run(move |_| crate::configure::files::remove(&next)).await?;
         }
         Ok(None)
     }

@@ -11,8 +11,8 @@ use std::{fs, io};
 use serde_json::Value;
 use tamada_model::{Lsn, PgBackRestConfig, SystemId, Timeline};
 
-use super::managed;
-use crate::{PgError, Postgres};
+use super::{PgBackRest, managed};
+use crate::PgError;
 
 const PREFIX: &str = "tamada-";
 const SUFFIX: &str = ".json";
@@ -36,14 +36,14 @@ struct RecordFile {
     text: String,
 }
 
-impl Postgres {
+impl PgBackRest {
     /// The text of every record. Fails if the stanza has another system ID than `system`.
     pub async fn read_records(
         &self,
         reader: &mut RecordReader,
         system: Option<SystemId>,
     ) -> Result<Vec<String>, PgError> {
-        self.write_pgbackrest_config().await?;
+        self.write_config().await?;
         let mut repository = self.repository()?;
         // After an error the stanza is looked up again.
         let (repo, directory) = match reader.place.take() {
@@ -84,7 +84,7 @@ impl Postgres {
 
     /// Works also while the stanza is withheld, and without a data directory.
     pub async fn write_record(&self, id: &str, text: String) -> Result<(), PgError> {
-        let (config, id) = (self.config(), id.replace(|c: char| !c.is_ascii_alphanumeric(), "_"));
+        let (config, id) = (self.config.get(), id.replace(|c: char| !c.is_ascii_alphanumeric(), "_"));
         let parent = managed(&config).map_or_else(std::env::temp_dir, |managed| managed.directory.clone());
         let directory = parent.join(format!("tamada-record-{id}-{}", std::process::id()));
         let file = directory.join(format!("{PREFIX}{id}{SUFFIX}"));
@@ -94,14 +94,14 @@ impl Postgres {
                 .and_then(|()| fs::write(&path, text))
                 .map_err(PgError::file("writing", &path))
         };
-        self.0.disk.records.run(DISK_TIMEOUT, write).await??;
+        self.files.disk.records.run(DISK_TIMEOUT, write).await??;
         let mut repository = self.repository()?;
         repository.config.repo = None;
         // The stop file is in the usual lock directory.
         let (locks, file) = (format!("--lock-path={}", directory.display()), file.display().to_string());
         let options = ["--no-archive-async", "--reset-archive-push-queue-max", "--reset-pg1-path", &locks, &file];
         let pushed = repository.run(&[&["archive-push"], &options[..]].concat()).await;
-        let _ = self.0.disk.records.run(DISK_TIMEOUT, move || fs::remove_dir_all(directory)).await;
+        let _ = self.files.disk.records.run(DISK_TIMEOUT, move || fs::remove_dir_all(directory)).await;
         pushed.map(drop)
     }
 
@@ -115,9 +115,9 @@ impl Postgres {
     ///
     /// An operator's own configuration is left alone: its lock directory is shared with jobs that the agent does not know.
     pub async fn withhold_stanza(&self, wanted: Option<bool>) -> Result<bool, PgError> {
-        let Some((path, text)) = self.config().pgbackrest.as_ref().and_then(stop_file) else { return Ok(false) };
+        let Some((path, text)) = self.config.get().pgbackrest.as_ref().and_then(stop_file) else { return Ok(false) };
         if wanted == Some(true) {
-            self.write_pgbackrest_config().await?;
+            self.write_config().await?;
         }
         let converge = move || {
             let found = match fs::read_to_string(&path) {
@@ -134,7 +134,7 @@ impl Postgres {
             }
             Ok(is_withheld)
         };
-        self.0.disk.records.run(DISK_TIMEOUT, converge).await?
+        self.files.disk.records.run(DISK_TIMEOUT, converge).await?
     }
 }
 

@@ -10,16 +10,18 @@ use std::path::{Path, PathBuf};
 use tamada_model::{Catalog, Lsn, SegmentSize, Timeline, WalRun, WalTail, Wall};
 use tamada_process::child;
 
-use super::Repository;
+use super::{PgBackRest, Repository};
+use crate::PgError;
+use crate::disk::FileOps;
+use crate::markers::Markers;
 use crate::tools::Tool;
-use crate::{PgError, Postgres};
 
 /// Only the newest ranges are read, and the cluster's own first.
 const MAX_RANGES: usize = 4;
 /// The search for a commit ends after this many segments without one.
 const MAX_SEGMENTS: usize = 8;
 
-impl Postgres {
+impl PgBackRest {
     pub(super) async fn read_tails(&self, repository: &Repository, catalog: &mut Catalog) {
         let (mut ranges, foreign) = (catalog.ranges(), catalog.foreign_timelines());
         ranges.sort_by_key(|range| !foreign.contains(&range.timeline));
@@ -39,24 +41,8 @@ impl Postgres {
         }
     }
 
-    /// Creates an empty directory for WAL segments next to the data directory.
-    pub(super) async fn scratch_directory(&self, suffix: &'static str) -> Result<PathBuf, PgError> {
-        let markers = self.0.markers.clone();
-        self.files(move |config| {
-            let create = |path: &Path| {
-                // An earlier agent may have been killed while it used the directory.
-                let _ = fs::remove_dir_all(path);
-                fs::DirBuilder::new().mode(0o700).create(path).is_ok()
-            };
-            markers.paths(suffix).find(|path| create(path)).ok_or_else(|| {
-                PgError::Misconfigured(format!("cannot create a temporary directory next to {:?}", config.data_dir))
-            })
-        })
-        .await
-    }
-
     pub(super) async fn fetch_segment(&self, repository: &Repository, name: &str, to: &Path) -> Result<(), PgError> {
-        let data_dir = format!("--pg1-path={}", self.data_dir().display());
+        let data_dir = format!("--pg1-path={}", self.files.data_dir().display());
         repository.run(&["archive-get", "--no-archive-async", &data_dir, name, &to.to_string_lossy()]).await.map(drop)
     }
 
@@ -66,7 +52,7 @@ impl Postgres {
         catalog: &mut Catalog,
         ends: Vec<(Timeline, Lsn)>,
     ) -> Result<(), PgError> {
-        let directory = self.scratch_directory("archived-wal").await?;
+        let directory = scratch_directory(&self.files, &self.markers, "archived-wal").await?;
         let read = async {
             for end in ends.into_iter().rev().take(MAX_RANGES) {
                 let is_last = |run: &&mut WalRun| (run.timeline, run.end) == end;
@@ -77,7 +63,7 @@ impl Postgres {
             Ok(())
         };
         let read = read.await;
-        self.files(move |_| fs::remove_dir_all(&directory).map_err(PgError::file("removing", &directory))).await?;
+        self.files.run(move |_| fs::remove_dir_all(&directory).map_err(PgError::file("removing", &directory))).await?;
         read
     }
 
@@ -108,10 +94,31 @@ impl Postgres {
     /// The records of one resource manager. The exit code is ignored, because pg_waldump fails if the last record
     /// continues in the next segment.
     async fn dump_segment(&self, repository: &Repository, file: &Path, manager: &str) -> Result<String, PgError> {
-        let mut command = child::command(&self.tools().path(Tool::PgWaldump));
+        let mut command = child::command(&self.tools.path(Tool::PgWaldump));
         command.env("TZ", "UTC").arg(format!("--rmgr={manager}")).arg(file);
         Ok(child::output(command, repository.deadline.left()).await?.stdout)
     }
+}
+
+/// Creates an empty directory for WAL segments next to the data directory.
+pub(super) async fn scratch_directory(
+    files: &FileOps,
+    markers: &Markers,
+    suffix: &'static str,
+) -> Result<PathBuf, PgError> {
+    let markers = markers.clone();
+    files
+        .run(move |config| {
+            let create = |path: &Path| {
+                // An earlier agent may have been killed while it used the directory.
+                let _ = fs::remove_dir_all(path);
+                fs::DirBuilder::new().mode(0o700).create(path).is_ok()
+            };
+            markers.paths(suffix).find(|path| create(path)).ok_or_else(|| {
+                PgError::Misconfigured(format!("cannot create a temporary directory next to {:?}", config.data_dir))
+            })
+        })
+        .await
 }
 
 /// The position and the description of each record, the last one first.

@@ -7,16 +7,15 @@
 use std::path::Path;
 use std::time::Duration;
 
+use super::{PgBackRest, Repository, config_file, info};
+use crate::connect::StatementTimeout;
+use crate::supervisor::conf_path;
+use crate::{PgError, Postgres};
 use tamada_model::document::scalar_text;
 use tamada_model::{CatalogDepth, CatalogError, ManagedRepository, PostgresConfig, RepositoryUrl, Role, SystemId};
 use tamada_net::clock::Deadline;
 use tamada_pg_client::{Client, ClientError, os_user_name};
 use tamada_process::{child, pasteable};
-use tokio::sync::Mutex;
-
-use super::{Repository, config_file, info};
-use crate::connect::StatementTimeout;
-use crate::{PgError, Postgres};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// pgBackRest retries a connection for this many seconds before it says why that fails.
@@ -117,13 +116,13 @@ pub struct TrialResult {
     pub repository_host: Option<String>,
 }
 
-impl Postgres {
+impl PgBackRest {
     /// Checks the operator's own configuration.
-    pub async fn try_own_repository(&self) -> Result<TrialResult, TrialError> {
+    pub async fn try_own_repository(&self, server: &Postgres) -> Result<TrialResult, TrialError> {
         drop(self.connect_once_started().await?);
-        let catalog = self.backup_catalog(CatalogDepth::BackupsOnly).await?;
+        let catalog = self.catalog(CatalogDepth::BackupsOnly).await?;
         self.require_own_stanza(catalog.stanza, catalog.system_id)?;
-        if !self.primary_settings().await?.archives {
+        if !server.primary_settings().await?.archives {
             return Err(TrialError::NotArchiving);
         }
         // Only pgBackRest knows all the places where the option can be set. It shows that of the first repository.
@@ -138,21 +137,21 @@ impl Postgres {
     /// Works on the repository of `proposed`, with files of its own.
     pub async fn try_repository(
         &self,
+        server: &Postgres,
         mut proposed: PostgresConfig,
         action: TrialAction,
     ) -> Result<TrialResult, TrialError> {
-        static TURN: Mutex<()> = Mutex::const_new(());
         let deadline = Deadline::after(TIMEOUT);
-        let _turn = deadline.limit(TURN.lock()).await.ok_or(TrialError::TimedOut)?;
+        let _turn = deadline.limit(self.turns.trial.lock()).await.ok_or(TrialError::TimedOut)?;
         let tool = proposed.pgbackrest.as_mut().ok_or(CatalogError::NotConfigured)?;
         let managed = tool.managed.as_mut().ok_or(TrialError::OwnConfig)?;
         managed.directory.as_mut_os_string().push(".trial");
         let managed = (**managed).clone();
         (tool.config, tool.repo) = (Some(managed.config_file()), None);
-        let repository = Repository { config: tool.clone(), deadline, major: self.major() };
+        let repository = Repository { config: tool.clone(), deadline, major: self.connector.major() };
         let marks = format!("tamada-setup-{}", tool.stanza);
         let trial = async {
-            self.write_pgbackrest_files(Some(proposed.clone())).await?;
+            self.write_files(Some(proposed.clone())).await?;
             let mark = match action {
                 TrialAction::LeaveMark(mark) => mark,
                 TrialAction::RemoveMarks => {
@@ -172,35 +171,39 @@ impl Postgres {
             if !info::lacks_stanza(&listing) {
                 self.require_own_stanza(stanza.clone(), info::parse(&listing, stanza)?.catalog.system_id)?;
                 // A copy has its original's system ID.
-                if proposed.is_isolated && super::place(&proposed) != super::place(&self.config()) {
+                if proposed.is_isolated && super::place(&proposed) != super::place(&self.config.get()) {
                     return Err(TrialError::MayBeOriginals(stanza.clone()));
                 }
             }
             let path = format!("--repo1-path={}/{marks}/{mark}", managed.url.path.trim_end_matches('/'));
-            let online = if self.role() == Role::Primary { "--online" } else { "--no-online" };
+            let online = if server.role() == Role::Primary { "--online" } else { "--no-online" };
             repository.run(&["stanza-create", IO_TIMEOUT, online, &path]).await?;
             let marks = list(&repository, &marks).await?.iter().filter_map(|name| name.parse().ok()).collect();
             Ok(TrialResult { marks, needs_restart, ..TrialResult::default() })
         };
         let result: Result<TrialResult, TrialError> = trial.await;
         // The next trial overwrites files that stay.
-        let _ =
-            self.0.disk.records.run(Duration::from_secs(5), move || std::fs::remove_dir_all(managed.directory)).await;
+        let _ = self
+            .files
+            .disk
+            .records
+            .run(Duration::from_secs(5), move || std::fs::remove_dir_all(managed.directory))
+            .await;
         result
     }
 
     /// The names of the stanzas in the repository that is in force.
     pub async fn stanzas(&self) -> Result<Vec<String>, PgError> {
-        self.write_pgbackrest_config().await?;
+        self.write_config().await?;
         list(&self.repository()?, "archive").await
     }
 
     /// Removes the placeholders that `ALTER SYSTEM` has set, which would override the implied settings. Fails until the
     /// server has the command that archives to `url`, and then returns whether `archive_mode` is off.
     pub async fn apply_repository(&self, url: &RepositoryUrl) -> Result<bool, TrialError> {
-        let config = self.config();
+        let config = self.config.get();
         let managed = super::managed(&config).filter(|managed| managed.url == *url).ok_or(TrialError::NotRead)?;
-        self.write_pgbackrest_config().await?;
+        self.write_config().await?;
         let mut client = self.connect_once_started().await?;
         for row in client.query(ALTERED).await?.iter().flatten() {
             let (name, value) = (row.text(0), row.text(1));
@@ -221,7 +224,7 @@ impl Postgres {
     async fn connect_once_started(&self) -> Result<Client, PgError> {
         let deadline = Deadline::after(START_TIMEOUT);
         loop {
-            match self.0.connector.connect_locally("diagnostics", StatementTimeout::Short).await {
+            match self.connector.connect_locally("diagnostics", StatementTimeout::Short).await {
                 Err(PgError::Unreachable { .. } | PgError::Rejecting { .. }) if !deadline.has_passed() => {
                     tokio::time::sleep(POLL_INTERVAL).await;
                 }
@@ -231,7 +234,7 @@ impl Postgres {
     }
 
     fn require_own_stanza(&self, stanza: String, theirs: SystemId) -> Result<(), TrialError> {
-        let is_foreign = self.0.data.with(|data| data.system_id).is_some_and(|ours| ours != theirs);
+        let is_foreign = self.data.with(|data| data.system_id).is_some_and(|ours| ours != theirs);
         if is_foreign { Err(TrialError::OtherCluster { stanza, theirs }) } else { Ok(()) }
     }
 
@@ -257,7 +260,7 @@ impl Postgres {
             let (name, value, file) = (row.text(0), row.text(1), row.text(2));
             is_off |= name == "archive_mode" && value == "off";
             // The agent's own file is about to follow the parameters above.
-            if is_conflict(&name, &value) && Path::new(&file) != self.conf_path() {
+            if is_conflict(&name, &value) && Path::new(&file) != conf_path(&self.config.get()) {
                 return refusal(&name, &value, &file);
             }
         }

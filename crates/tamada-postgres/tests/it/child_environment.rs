@@ -102,9 +102,9 @@ async fn settings_and_variables_for_applications_stop_neither_a_clone_nor_a_back
     a.connect().await.batch_execute(defaults).await.unwrap();
 
     let cancel = CancelToken::default();
-    a.postgres.prepare_stanza(None, &[], true, &cancel).await.unwrap();
-    a.postgres.take_backup("full", &cancel, &Default::default()).await.unwrap();
-    assert_eq!(a.postgres.backup_catalog(CatalogDepth::BackupsOnly).await.unwrap().backups.len(), 1);
+    a.postgres.pgbackrest().prepare_stanza(None, &[], true, &cancel).await.unwrap();
+    a.postgres.pgbackrest().take_backup(&a.postgres, "full", &cancel, &Default::default()).await.unwrap();
+    assert_eq!(a.postgres.pgbackrest().catalog(CatalogDepth::BackupsOnly).await.unwrap().backups.len(), 1);
 }
 
 #[tokio::test]
@@ -133,8 +133,8 @@ async fn a_lock_path_in_the_environment_does_not_open_a_withheld_stanza() {
         (tool.config, tool.managed) = (Some(managed.config_file()), Some(Box::new(managed)));
     })
     .await;
-    a.postgres.prepare_stanza(None, &[], true, &CancelToken::default()).await.unwrap();
-    a.postgres.withhold_stanza(Some(true)).await.unwrap();
+    a.postgres.pgbackrest().prepare_stanza(None, &[], true, &CancelToken::default()).await.unwrap();
+    a.postgres.pgbackrest().withhold_stanza(Some(true)).await.unwrap();
     a.sql("CREATE TABLE t (); SELECT pg_switch_wal()").await;
     let archived = "SELECT archived_count FROM pg_stat_archiver WHERE archived_count + failed_count > 0";
     let started = Instant::now();
@@ -142,6 +142,6 @@ async fn a_lock_path_in_the_environment_does_not_open_a_withheld_stanza() {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     assert_eq!(a.sql(archived).await.as_deref(), Some("0"));
-    a.postgres.withhold_stanza(Some(false)).await.unwrap();
+    a.postgres.pgbackrest().withhold_stanza(Some(false)).await.unwrap();
     assert_eq!(a.postgres.archive_current_wal().await.unwrap(), JobEnd::Done);
 }

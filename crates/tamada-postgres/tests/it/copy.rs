@@ -50,7 +50,12 @@ fn query(copy: &RestoredCopy, database: &str, sql: &str) -> String {
 
 async fn verify(node: &Node) -> Result<Verified, String> {
     let (cancel, progress) = (CancelToken::default(), watch::Sender::default());
-    let result = tokio::time::timeout(TIMEOUT, node.postgres.verify_backup(None, &cancel, &progress)).await.unwrap();
+    let result = tokio::time::timeout(
+        TIMEOUT,
+        node.postgres.verify_backup(node.postgres.pgbackrest(), None, &cancel, &progress),
+    )
+    .await
+    .unwrap();
     assert!(!node.dir().join("data.copies/verify").exists());
     result.map_err(|error| error.with_causes())
 }

@@ -51,7 +51,7 @@ async fn now(node: &Node) -> Wall {
 }
 
 pub async fn plan(node: &Node, target: RecoveryTarget) -> RestorePlan {
-    let catalog = node.postgres.backup_catalog(CatalogDepth::WithArchive).await.unwrap();
+    let catalog = node.postgres.pgbackrest().catalog(CatalogDepth::WithArchive).await.unwrap();
     catalog.cover(&RestoreRequest { target, set: None, timeline: None }, None, now(node).await).unwrap().plan
 }
 
@@ -70,7 +70,7 @@ async fn a_cluster_goes_back_in_time_and_forth_again() {
     let b = Node::with("b", |config, dir| use_repository(config, dir, &a.dir().join("repo"))).await;
     pgbackrest(&a, "stanza-create");
     a.probe().await;
-    let without_backup = a.postgres.backup_catalog(CatalogDepth::BackupsOnly).await.unwrap();
+    let without_backup = a.postgres.pgbackrest().catalog(CatalogDepth::BackupsOnly).await.unwrap();
     assert_eq!(without_backup.segment_size.bytes(), 1 << 20);
     pgbackrest(&a, "backup");
     a.sql("CREATE TABLE t AS SELECT 1 AS n FROM pg_sleep(1)").await;

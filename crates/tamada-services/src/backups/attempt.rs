@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use tamada_model::document::boolean;
 use tamada_model::{Backup, CatalogDepth, Cluster, JobEnd, Mono, SystemId};
 use tamada_net::clock;
-use tamada_postgres::{CancelToken, CopyProgress, PgError, Postgres};
+use tamada_postgres::{CancelToken, CopyProgress, PgBackRest, PgError};
 use tamada_wire::backup_tasks::{BackupTasks, Claim, Outcome, Reason, Request, Task};
 use tamada_wire::beside::CopyState;
 use tamada_wire::events::one_line;
@@ -109,7 +109,7 @@ impl Work {
         let (Some(request), noun) = (&self.request, self.task.noun()) else { return End::Interrupted };
         let noun = if request.stanza_only { "preparation of the stanza" } else { noun };
         // pgBackRest's stop file is there before the key says so, and a moment longer.
-        if self.inputs.postgres.withhold_stanza(None).await.unwrap_or(false) {
+        if self.inputs.postgres.pgbackrest().withhold_stanza(None).await.unwrap_or(false) {
             return End::Postponed { seconds: 1 };
         }
         tracing::info!("starting the {noun}");
@@ -132,7 +132,7 @@ impl Work {
             tracing::info!("the expiry waits for the restore of a copy");
             return Ok(End::Postponed { seconds: 60 });
         }
-        let repositories = match self.cancel.unless_cancelled(self.inputs.postgres.repositories()).await {
+        let repositories = match self.cancel.unless_cancelled(self.inputs.postgres.pgbackrest().repositories()).await {
             Err(error) if self.task.is_backup() => return Ok(End::NoStanza(self.outcome(Some(error)))),
             repositories => repositories?,
         };
@@ -176,11 +176,12 @@ impl Work {
         Outcome { member, ended_at: now.wall, seconds, error, ..Outcome::default() }
     }
 
-    async fn back_up(&self, postgres: &Postgres, request: &Request) -> Result<End, PgError> {
+    async fn back_up(&self, repository: &PgBackRest, request: &Request) -> Result<End, PgError> {
         let former = self.former_system_ids();
         // A stanza that has vanished is more likely on a volume that is not mounted.
         let may_create = matches!(request.reason, Reason::First | Reason::Operator);
-        let backups = match postgres.prepare_stanza(self.cluster.system_id(), &former, may_create, &self.cancel).await {
+        let backups = match repository.prepare_stanza(self.cluster.system_id(), &former, may_create, &self.cancel).await
+        {
             Ok(backups) => backups,
             Err(error) => return Ok(End::NoStanza(self.outcome(Some(error)))),
         };
@@ -195,23 +196,23 @@ impl Work {
         }
         // A repository that was out of use for a while has backups, but not the WAL of that time.
         if let Some(found) = backups.iter().rfind(|backup| self.is_satisfied_by(backup, request))
-            && (request.reason != Reason::First || self.cancel.unless_cancelled(self.is_restorable(postgres)).await?)
+            && (request.reason != Reason::First || self.cancel.unless_cancelled(self.is_restorable(repository)).await?)
         {
             tracing::info!("the repository already has the backup {}", found.label);
             let (backup, seconds) = (Some(found.label.clone()), found.stop.seconds_from(found.start) as u64);
             let existed = request.reason == Reason::First && found.stop < request.at;
             return Ok(End::Finished(Outcome { backup, existed, ended_at: found.stop, seconds, ..self.outcome(None) }));
         }
-        postgres.take_backup(self.task.name(), &self.cancel, &self.copied_percent).await?;
-        let list = async { Ok(postgres.backup_catalog(CatalogDepth::BackupsOnly).await.ok()) };
+        repository.take_backup(&self.inputs.postgres, self.task.name(), &self.cancel, &self.copied_percent).await?;
+        let list = async { Ok(repository.catalog(CatalogDepth::BackupsOnly).await.ok()) };
         let catalog = self.cancel.unless_cancelled(list).await.ok().flatten();
         let backup = catalog.and_then(|mut catalog| catalog.backups.pop()).map(|backup| backup.label);
         Ok(End::Finished(Outcome { backup, ..self.outcome(None) }))
     }
 
     /// Whether the repository can restore a commit of this moment.
-    async fn is_restorable(&self, repository: &Postgres) -> Result<bool, PgError> {
-        if let JobEnd::Failed(why) = repository.archive_current_wal().await? {
+    async fn is_restorable(&self, repository: &PgBackRest) -> Result<bool, PgError> {
+        if let JobEnd::Failed(why) = self.inputs.postgres.archive_current_wal().await? {
             return Err(PgError::Misconfigured(why));
         }
         Ok(self.inputs.checker.check(repository).await?.unrestorable.is_none())
@@ -237,14 +238,14 @@ impl Work {
     }
 
     /// The repository is checked now, because a backup of the operator's or of another cluster may have come since.
-    async fn expire(&self, repository: &Postgres) -> Result<End, PgError> {
-        if self.cancel.unless_cancelled(self.inputs.postgres.expires_automatically()).await? {
+    async fn expire(&self, repository: &PgBackRest) -> Result<End, PgError> {
+        if self.cancel.unless_cancelled(self.inputs.postgres.pgbackrest().expires_automatically()).await? {
             let check = self.cancel.unless_cancelled(self.inputs.checker.check(repository)).await?;
             // A newest backup that lacks its WAL still counts for the retention, and would push out one that has it.
             match check.expiry_held.or(check.unrestorable) {
                 Some(why) if check.is_incomplete => return Err(PgError::Misconfigured(why)),
                 Some(why) => tracing::warn!("no backup expires, because {}", repository.about_repository(why)),
-                None => repository.expire_backups(&self.cancel).await?,
+                None => repository.expire_backups(&self.inputs.postgres, &self.cancel).await?,
             }
         }
         Ok(End::Finished(self.outcome(None)))
@@ -259,9 +260,10 @@ impl Work {
         join_all(requests).await.into_iter().flatten().any(|copy| matches!(copy.state, CopyState::Working { .. }))
     }
 
-    async fn verify(&self, repository: &Postgres) -> Result<End, PgError> {
+    async fn verify(&self, repository: &PgBackRest) -> Result<End, PgError> {
         let system_id = self.cluster.system_id();
-        let verified = repository.verify_backup(system_id, &self.cancel, &self.verification).await?;
+        let verified =
+            self.inputs.postgres.verify_backup(repository, system_id, &self.cancel, &self.verification).await?;
         let detail = Some(one_line(&verified.to_string()));
         Ok(End::Finished(Outcome { backup: Some(verified.backup), detail, ..self.outcome(None) }))
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tamada_model::{Cure, JobEnd, Mono, RepositoryCheck, SystemId, WalPoint};
 use tamada_net::clock;
-use tamada_postgres::{PgError, Postgres};
+use tamada_postgres::{PgBackRest, PgError, Postgres};
 use tamada_wire::backup_tasks::{BackupTasks, Check, Task};
 use tamada_wire::events::one_line;
 use tokio::sync::Notify;
@@ -94,7 +94,7 @@ impl Checker {
         cures
     }
 
-    pub async fn check(&self, repository: &Postgres) -> Result<RepositoryCheck, PgError> {
+    pub async fn check(&self, repository: &PgBackRest) -> Result<RepositoryCheck, PgError> {
         let (system, minimal_wal) =
             (self.state().system, *self.minimal_wal.lock().unwrap_or_else(PoisonError::into_inner));
         repository.check_repository(system, minimal_wal, clock::now().wall).await
@@ -105,7 +105,7 @@ impl Checker {
     }
 
     async fn read_all(&self) -> Result<Vec<RepositoryCheck>, PgError> {
-        let repositories = match self.postgres.repositories().await {
+        let repositories = match self.postgres.pgbackrest().repositories().await {
             Ok(repositories) => repositories,
             Err(error) => {
                 let unrestorable = Some(error.with_causes());

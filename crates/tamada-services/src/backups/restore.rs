@@ -12,7 +12,7 @@ use tamada_model::{
     Catalog, CatalogDepth, Lsn, RecoveryTarget, RestorePlan, RestoreRequest, StoppedRecovery, Uncovered,
 };
 use tamada_net::clock;
-use tamada_postgres::{BackedUpSettings, PgError, PlannedRestore, Postgres, RecordReader};
+use tamada_postgres::{BackedUpSettings, PgBackRest, PgError, PlannedRestore, Postgres, RecordReader};
 use tamada_wire::events::one_line;
 use tamada_wire::stanza::ClusterRecord;
 use tokio::net::TcpStream;
@@ -71,7 +71,7 @@ impl Planner {
         let attempt = Attempt { postgres: &self.postgres, layers, method, source };
         let stanza = attempt.choose_stanza().await?;
         let reader = attempt.reader(&stanza)?;
-        let catalog = reader.backup_catalog(CatalogDepth::WithArchive).await.map_err(|why| attempt.unreadable(why))?;
+        let catalog = reader.catalog(CatalogDepth::WithArchive).await.map_err(|why| attempt.unreadable(why))?;
         let records = records(&reader).await.map_err(|error| attempt.unreadable(error.with_causes()))?;
         let owner = ClusterRecord::owner(&records).cloned();
         let of_records = records.iter().filter_map(|record| Some(record.lineage()?.timeline()));
@@ -127,7 +127,7 @@ impl Planner {
     }
 }
 
-async fn records(reader: &Postgres) -> Result<Vec<ClusterRecord>, PgError> {
+async fn records(reader: &PgBackRest) -> Result<Vec<ClusterRecord>, PgError> {
     let texts = reader.read_records(&mut RecordReader::default(), None).await?;
     Ok(texts.iter().filter_map(|text| serde_json::from_str(text).ok()).collect())
 }
@@ -139,11 +139,11 @@ impl Attempt<'_> {
         stopped(why, hint)
     }
 
-    fn reader(&self, stanza: &str) -> Result<Postgres, StoppedRecovery> {
+    fn reader(&self, stanza: &str) -> Result<PgBackRest, StoppedRecovery> {
         let dynamic = self.source.reading(stanza);
         let checked = tamada_config::check_running(&self.layers.local, &dynamic, &self.layers.checked.start_values);
         let checked = checked.map_err(|errors| stopped(format_errors(&errors), edit(&self.method, "correct that")))?;
-        Ok(self.postgres.repository_reader(checked.postgres))
+        Ok(self.postgres.pgbackrest().for_source(checked.postgres))
     }
 
     /// The cluster may have moved to a stanza that cannot be read just now, so the restore does not go on without it.

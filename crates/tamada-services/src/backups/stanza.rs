@@ -151,7 +151,7 @@ impl Keeper {
         if last.is_some_and(|(.., due)| !due.has_passed()) {
             return;
         }
-        let result = self.postgres.withhold_stanza(wanted).await;
+        let result = self.postgres.pgbackrest().withhold_stanza(wanted).await;
         if let Err(error) = &result
             && last.is_none()
         {
@@ -176,7 +176,7 @@ impl Keeper {
         };
         // Stored before the repository is read, so that no other member archives meanwhile.
         self.store(own.clone(), layers).await?;
-        let texts = self.postgres.read_records(&mut duty.reader, Some(system)).await;
+        let texts = self.postgres.pgbackrest().read_records(&mut duty.reader, Some(system)).await;
         // The owner may have been unable to answer too, so its time begins again.
         let texts = texts.inspect_err(|_| duty.waiting = None)?;
         let records: Vec<ClusterRecord> = texts.iter().filter_map(|text| serde_json::from_str(text).ok()).collect();
@@ -189,7 +189,7 @@ impl Keeper {
         let mut next = rules::next(&own, &others, wait);
         if next.withheld {
             // Also if the DCS cannot be written.
-            self.postgres.withhold_stanza(Some(true)).await?;
+            self.postgres.pgbackrest().withhold_stanza(Some(true)).await?;
         }
         self.store(next.clone(), layers).await?;
         log_change(&own, &next, &report.scope, duty.inputs.is_none());
@@ -197,7 +197,7 @@ impl Keeper {
         let is_current = published.is_some_and(|old| ClusterRecord { written_at: record.written_at, ..old } == record);
         let mut written = Ok(());
         if !is_current {
-            written = self.postgres.write_record(&record.id, json!(record).to_string()).await;
+            written = self.postgres.pgbackrest().write_record(&record.id, json!(record).to_string()).await;
         }
         let lasting = written.as_ref().err().filter(|_| duty.failures > 0);
         next.record_error = lasting.map(|error| next.record_error.take().unwrap_or(one_line(&error.with_causes())));
@@ -222,7 +222,7 @@ impl Keeper {
     async fn newcomer(&self, repository: &str) -> Result<Ownership, PgError> {
         let fresh = no_claim()?;
         let id = self.known.as_ref().map_or(fresh.id.clone(), |former| former.id.clone());
-        let (repository, withheld) = (repository.to_owned(), self.postgres.withhold_stanza(None).await?);
+        let (repository, withheld) = (repository.to_owned(), self.postgres.pgbackrest().withhold_stanza(None).await?);
         Ok(Ownership { id, repository, withheld, ..fresh })
     }
 
@@ -280,7 +280,7 @@ impl Duty {
     /// The wait begins when the cluster's record is in the repository. Only a cluster that does not archive can learn
     /// from the archive.
     async fn wait(&mut self, postgres: &Postgres, is_withheld: bool) -> Result<Wait, PgError> {
-        let ends = async || if is_withheld { postgres.archive_ends().await } else { Ok(BTreeSet::new()) };
+        let ends = async || if is_withheld { postgres.pgbackrest().archive_ends().await } else { Ok(BTreeSet::new()) };
         Ok(match &self.waiting {
             None => {
                 let before = ends().await?;

@@ -29,8 +29,9 @@ impl Collector {
     async fn run_trial(&self, layers: &Layers, request: TrialRequest) -> Result<TrialResponse, Refusal> {
         let Layers { local, dynamic, checked } = layers;
         let url = request.repository.as_deref().map(str::parse).transpose()?;
+        let (server, pgbackrest) = (&self.postgres, self.postgres.pgbackrest());
         if let (TrialStep::Apply, Some(url)) = (request.step, &url) {
-            return Ok(TrialResponse::Applied { needs_restart: Box::pin(self.postgres.apply_repository(url)).await? });
+            return Ok(TrialResponse::Applied { needs_restart: Box::pin(pgbackrest.apply_repository(url)).await? });
         }
         let secrets = Sealed::parse(request.secrets.as_deref().unwrap_or_default()).open(&checked.secrets_keys);
         if request.secrets.is_some() && secrets.get(Name::S3).is_none() {
@@ -43,13 +44,13 @@ impl Collector {
         let config_file =
             proposed.pgbackrest.as_ref().and_then(|tool| Some(tool.config.as_ref()?.display().to_string()));
         if request.step == TrialStep::ListStanzas {
-            let listed = Box::pin(self.postgres.try_repository(proposed, TrialAction::ListStanzas)).await?;
+            let listed = Box::pin(pgbackrest.try_repository(server, proposed, TrialAction::ListStanzas)).await?;
             return Ok(TrialResponse::Stanzas { names: listed.stanzas });
         }
         let action = request.mark.map_or(TrialAction::RemoveMarks, TrialAction::LeaveMark);
         let TrialResult { marks, needs_restart, repository_host, .. } = match url {
-            Some(_) => Box::pin(self.postgres.try_repository(proposed, action)).await?,
-            None => Box::pin(self.postgres.try_own_repository()).await?,
+            Some(_) => Box::pin(pgbackrest.try_repository(server, proposed, action)).await?,
+            None => Box::pin(pgbackrest.try_own_repository(server)).await?,
         };
         Ok(TrialResponse::Passed { marks, config_file, needs_restart, repository_host })
     }

@@ -37,7 +37,7 @@ impl Repository {
 impl Backups {
     pub fn refresh(&self, postgres: Postgres) {
         let costs_nothing = self.0.get(clock::now().mono) == Some(Repository::NotConfigured);
-        let list = async move { Repository::of(&postgres.backup_catalog(CatalogDepth::BackupsOnly).await) };
+        let list = async move { Repository::of(&postgres.pgbackrest().catalog(CatalogDepth::BackupsOnly).await) };
         self.0.refresh(if costs_nothing { Duration::ZERO } else { REUSE }, list);
     }
 
