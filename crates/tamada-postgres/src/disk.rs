@@ -72,10 +72,6 @@ pub(crate) struct Disk {
     pub manifest: ThreadLimit,
     /// For the files that configure pgBackRest, whose writes must stay in order.
     pub pgbackrest_config: ThreadLimit,
-    /// For the reads of `pg_hba.conf` that operators request.
-    pub hba_reads: ThreadLimit,
-    /// For the directory in which PostgreSQL parses proposed rules.
-    pub hba_checks: ThreadLimit,
 }
 
 impl Default for Disk {
@@ -89,8 +85,6 @@ impl Default for Disk {
             programs: ThreadLimit::new(1),
             manifest: ThreadLimit::new(2),
             pgbackrest_config: ThreadLimit::new(1),
-            hba_reads: ThreadLimit::new(1),
-            hba_checks: ThreadLimit::new(1),
         }
     }
 }

@@ -14,6 +14,7 @@
 //! | how an interrupted clone or rewind is detected | `markers.rs` |
 //! | how the agent logs in to restored data, and sets its roles | `roles/` |
 //! | backups, and what a repository holds | [`PgBackRest`] |
+//! | the status of `pg_hba.conf`, and the checks before a change | [`hba::Hba`] |
 //! | which files a clone or rewind may remove | `storage/` |
 
 mod address;

@@ -16,6 +16,7 @@ use crate::configure::source_name::SourceName;
 use crate::connect::Connector;
 use crate::disk::{Disk, FileOps};
 use crate::guarded::Guarded;
+use crate::hba::Hba;
 use crate::inspect::sender_names::SenderNames;
 use crate::markers::Markers;
 use crate::pgbackrest::PgBackRest;
@@ -42,6 +43,7 @@ pub(crate) struct Inner {
     pub files: FileOps,
     pub connector: Connector,
     pgbackrest: PgBackRest,
+    hba: Hba,
     pub stall: crate::stall::Checks,
     pub callbacks: Callbacks,
     pub watches: Arc<Watches>,
@@ -78,8 +80,6 @@ pub(crate) struct Inner {
     pub lifecycle: Guarded<Lifecycle>,
 
     // The state of single topics. It outlives both the server and the data.
-    /// Updated by each DCS read. If stale, `{members}` in `pg_hba` stands for the wrong hosts.
-    pub member_hosts: Guarded<crate::hba::MemberHosts>,
     /// From the last HA cycle that has read the DCS. If stale, a restore takes the newest timeline for a foreign one.
     pub cluster_history: Guarded<ClusterHistory>,
     /// Updated by each DCS read and each probe. If stale, a connection is taken for a member, or the reverse.
@@ -135,7 +135,8 @@ impl Postgres {
         let (disk, watches) = (Arc::default(), Arc::default());
         let files = FileOps::new(&config, &disk, &watches);
         let connector = Connector::new(&config, &tools, &files, &data, postmaster.subscribe());
-        let cluster_history = Guarded::default();
+        let (conf, lifecycle, cluster_history) = Default::default();
+        let hba = Hba::new(&config, &tools, &connector, &conf, &lifecycle);
         let pgbackrest = PgBackRest::new(&config, &tools, &markers, &files, &connector, &data, &cluster_history);
         let inner = Inner {
             tools,
@@ -145,6 +146,7 @@ impl Postgres {
             files,
             connector,
             pgbackrest,
+            hba,
             stall: Default::default(),
             callbacks: Callbacks::default(),
             watches,
@@ -164,9 +166,8 @@ impl Postgres {
             server: Guarded::default(),
             data,
             bootstrap: Guarded::default(),
-            conf: Guarded::default(),
-            lifecycle: Guarded::default(),
-            member_hosts: Guarded::default(),
+            conf,
+            lifecycle,
             cluster_history,
             sender_names: Guarded::default(),
             aliases: Guarded::default(),
@@ -194,6 +195,10 @@ impl Postgres {
 
     pub fn pgbackrest(&self) -> &PgBackRest {
         &self.0.pgbackrest
+    }
+
+    pub fn hba(&self) -> &Hba {
+        &self.0.hba
     }
 
     pub(crate) fn tools(&self) -> &Tools {

@@ -142,7 +142,9 @@ impl Postgres {
     pub fn record_members(&self, cluster: &Cluster, ttl: Duration) {
         self.0.sender_names.with(|names| names.record(cluster, ttl, mono()));
         self.record_leader_name(cluster);
-        self.record_member_hosts(cluster);
+        if self.hba().record_member_hosts(cluster) {
+            self.converge_soon();
+        }
         self.record_published_slots(cluster);
         self.record_aliases(cluster.members.keys().chain(cluster.sync.iter().flat_map(|sync| &sync.value.standbys)));
     }

@@ -59,7 +59,7 @@ impl Postgres {
         parameters: &Parameters,
         role: Role,
     ) -> Vec<(AccessFile, String)> {
-        let hosts = self.member_hosts(config);
+        let hosts = self.hba().member_hosts(config);
         self.0.conf.with(|conf| {
             let (wanted, problems) = texts(config, parameters, role, &hosts, &mut conf.last_good);
             conf.pending.report(Step::Access, problems);

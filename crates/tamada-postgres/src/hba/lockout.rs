@@ -11,7 +11,7 @@ use tamada_pg_client::hba::members::{Host, Hosts};
 use tamada_pg_client::hba::rule::{Connections, Item, Match, Rule, Transport};
 use tamada_pg_client::os_user_name;
 
-use crate::Postgres;
+use super::Hba;
 use crate::address::Protocol;
 use crate::connect::{StatementTimeout, rewind_credentials};
 
@@ -74,10 +74,10 @@ impl Login<'_> {
     }
 }
 
-impl Postgres {
+impl Hba {
     /// The other members are taken to have this member's users, and to connect from their published addresses.
     pub(super) async fn lockout(&self, before: &[String], after: &[String]) -> Option<Lockout> {
-        let config = self.config();
+        let config = self.config.get();
         let hosts = self.member_hosts(&config);
         let logins = self.logins(&config, &hosts).await;
         let [before, after] = [before, after].map(|lines| Rule::all(lines, &hosts));
@@ -107,7 +107,7 @@ impl Postgres {
                 logins.push(Login { description, connection: Connections(items.map(|item| vec![item])), credentials });
             };
             let mut from = members.clone();
-            match local.map(|protocol| self.0.connector.local_address(protocol).0) {
+            match local.map(|protocol| self.connector.local_address(protocol).0) {
                 Some(tamada_pg_client::Host::Socket(_)) => add(Transport::Socket, "the Unix socket", Item::All),
                 Some(tamada_pg_client::Host::Tcp(host)) if let Some(host) = Host::parse(&host) => {
                     from.extend(sources(&host).await)
@@ -122,7 +122,7 @@ impl Postgres {
     }
 
     async fn serves_tls(&self) -> Option<bool> {
-        let mut client = self.0.connector.connect_locally("diagnostics", StatementTimeout::Short).await.ok()?;
+        let mut client = self.connector.connect_locally("diagnostics", StatementTimeout::Short).await.ok()?;
         Some(client.query("SHOW ssl").await.ok()?.first()?.first()?.text(0) == "on")
     }
 }

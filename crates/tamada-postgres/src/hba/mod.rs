@@ -6,6 +6,48 @@ pub mod router;
 mod status;
 mod syntax;
 
-pub(crate) use member_hosts::MemberHosts;
+use tamada_process::disk::ThreadLimit;
+
+use crate::connect::Connector;
+use crate::guarded::Guarded;
+use crate::state::{ConfState, Lifecycle};
+use crate::supervisor::SharedConfig;
+use crate::tools::Tools;
+use member_hosts::MemberHosts;
 pub use status::{Objection, Status};
 pub use syntax::first_error;
+
+/// Answers questions about the rules. `configure/` writes them.
+pub struct Hba {
+    config: SharedConfig,
+    tools: Tools,
+    connector: Connector,
+    conf: Guarded<ConfState>,
+    lifecycle: Guarded<Lifecycle>,
+    hosts: Guarded<MemberHosts>,
+    /// For the reads of the file that operators request.
+    reads: ThreadLimit,
+    /// For the directory in which PostgreSQL parses proposed rules.
+    checks: ThreadLimit,
+}
+
+impl Hba {
+    pub(crate) fn new(
+        config: &SharedConfig,
+        tools: &Tools,
+        connector: &Connector,
+        conf: &Guarded<ConfState>,
+        lifecycle: &Guarded<Lifecycle>,
+    ) -> Self {
+        Self {
+            config: config.clone(),
+            tools: tools.clone(),
+            connector: connector.clone(),
+            conf: conf.clone(),
+            lifecycle: lifecycle.clone(),
+            hosts: Guarded::default(),
+            reads: ThreadLimit::new(1),
+            checks: ThreadLimit::new(1),
+        }
+    }
+}

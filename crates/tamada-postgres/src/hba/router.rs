@@ -7,7 +7,7 @@ use tamada_pg_client::hba::line::masked;
 use tamada_pg_client::hba::members::{Hosts, needs_certificate};
 use tamada_pg_client::hba::rule::{Connections, Item, Match, Rule, Transport};
 
-use crate::Postgres;
+use super::Hba;
 use crate::connect::rewind_credentials;
 
 /// A rule whose address makes no difference to the router's clients.
@@ -20,10 +20,10 @@ pub struct Bypass {
     pub admitted_by: String,
 }
 
-impl Postgres {
+impl Hba {
     /// `sources` are the addresses from which a router connects.
     pub fn router_bypasses(&self, lines: &[String], sources: &[IpAddr]) -> Vec<Bypass> {
-        let config = self.config();
+        let config = self.config.get();
         let users = [&config.superuser, &config.replication, rewind_credentials(&config)];
         let own_users: Vec<_> = users.iter().filter_map(|user| user.username.clone().map(Item::Name)).collect();
         bypasses(lines, &self.member_hosts(&config), &own_users, sources)

@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use tamada_pg_client::hba::{line, members};
 
+use super::Hba;
 use super::lockout::Lockout;
+use crate::PgError;
 use crate::configure::access::AccessFile;
 use crate::configure::converge::fingerprint;
 use crate::configure::files;
-use crate::{PgError, Postgres};
 
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -27,16 +28,15 @@ pub enum Objection {
     Unchecked(PgError),
 }
 
-impl Postgres {
-    pub async fn hba_status(&self) -> Status {
-        let config = self.config();
+impl Hba {
+    pub async fn status(&self) -> Status {
+        let config = self.config.get();
         let (text, files) = self.read_hba().await.unzip();
-        let configured = AccessFile::Hba.entries(&config, self.role());
+        let configured = AccessFile::Hba.entries(&config, self.lifecycle.get().role);
         let hosts = self.member_hosts(&config);
         let wanted = configured.map(|entries| files::access_file_text(&members::expand_all(entries, &hosts)));
-        let is_running = self.postmaster().is_some();
+        let is_running = self.connector.postmaster().is_some();
         let (last_good, loaded, mut pending) = self
-            .0
             .conf
             .with(|conf| (conf.last_good.access(AccessFile::Hba).cloned(), conf.reload.loaded, conf.pending.all()));
         // A text becomes the last good one when a connection after the reload has found no error in it.
@@ -50,8 +50,8 @@ impl Postgres {
     }
 
     /// Changes nothing.
-    pub async fn check_hba(&self, entries: &[String]) -> Result<(), Objection> {
-        let config = self.config();
+    pub async fn check(&self, entries: &[String]) -> Result<(), Objection> {
+        let config = self.config.get();
         let after = members::expand_all(&line::rules(entries), &self.member_hosts(&config));
         let invalid = self.first_invalid(&after).await;
         if let Ok(Some(message)) = invalid {
@@ -69,11 +69,11 @@ impl Postgres {
     /// The file, and the fingerprint of all files that a reload reads. A disk that hangs costs one thread, which is not
     /// the HA cycle's.
     async fn read_hba(&self) -> Option<(String, u64)> {
-        let config = self.config();
+        let config = self.config.get();
         let read = move || {
             let text = std::fs::read_to_string(AccessFile::Hba.path(&config)).ok()?;
             Some((text, fingerprint(&files::loaded_by_server(&config))))
         };
-        self.0.disk.hba_reads.run(READ_TIMEOUT, read).await.ok()?
+        self.reads.run(READ_TIMEOUT, read).await.ok()?
     }
 }

@@ -13,8 +13,9 @@ use tamada_pg_client::hba::line::{has_secret, reads_a_file};
 use tamada_process::child;
 use tamada_process::disk::{Turn, run_on_new_thread};
 
+use super::Hba;
+use crate::PgError;
 use crate::tools::Tool;
-use crate::{PgError, Postgres};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 const LAST_LINE: &str = "end_of_check";
@@ -60,20 +61,20 @@ impl Scratch {
     }
 }
 
-impl Postgres {
+impl Hba {
     /// PostgreSQL's message about the first line that it refuses. Lines with a file or a secret are left out.
     pub(super) async fn first_invalid(&self, lines: &[String]) -> Result<Option<String>, PgError> {
         let is_plain = |line: &&String| !line.contains(['\0', '\n', '\r']) && !line.ends_with('\\');
         let lines: Vec<_> =
             lines.iter().filter(is_plain).filter(|line| !reads_a_file(line) && !has_secret(line)).collect();
         let text: String = lines.iter().flat_map(|line| [line.as_str(), "\n"]).chain([LAST_LINE, "\n"]).collect();
-        let config = self.config();
+        let config = self.config.get();
         let scratch = tokio::time::timeout(TIMEOUT, async {
-            let turn = self.0.disk.hba_checks.turn().await;
+            let turn = self.checks.turn().await;
             run_on_new_thread(move || Scratch::create(&config, &text, turn)).await
         });
         let scratch = scratch.await.map_err(|_| PgError::TimedOut(TIMEOUT))???;
-        let mut command = child::command(&self.tools().path(Tool::Postgres));
+        let mut command = child::command(&self.tools.path(Tool::Postgres));
         // A postmaster would tell systemd that the agent's service is stopping.
         command.arg("-D").arg(&scratch.path).env_remove("NOTIFY_SOCKET");
         let output = child::output(command, TIMEOUT).await?;

@@ -48,7 +48,7 @@ impl Postgres {
             None => self.methods(source),
         };
         if let CloneSource::Member { member, .. } = source {
-            self.await_admission(&member.host, member.port, &handle.cancel).await;
+            self.hba().await_admission(&member.host, member.port, &handle.cancel).await;
         }
         self.use_programs(self.source_major(source).await?);
         self.clone_by(UseRepository::Yes, &methods, source, Replaces::Nothing, handle).await?;

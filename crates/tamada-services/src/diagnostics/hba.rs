@@ -13,7 +13,7 @@ impl Collector {
         let (postgres, layers) = (&self.postgres, self.layers.borrow().clone());
         let verdict = match &proposed {
             None => None,
-            Some(rules) => Some(match postgres.check_hba(rules).await {
+            Some(rules) => Some(match postgres.hba().check(rules).await {
                 Ok(()) => Verdict::Accepted,
                 Err(Objection::Invalid(message)) => Verdict::Invalid(message),
                 Err(Objection::LocksOut(lockout)) => Verdict::LocksOut(lockout.to_string()),
@@ -21,7 +21,7 @@ impl Collector {
             }),
         };
         let bypasses = super::routing::bypasses(postgres, &layers.checked, report, proposed.as_deref());
-        let (status, router_bypasses) = tokio::join!(postgres.hba_status(), bypasses);
+        let (status, router_bypasses) = tokio::join!(postgres.hba().status(), bypasses);
         HbaStatus {
             overridden_by: overridden_by(&layers),
             rules: status.rules.map(|rules| rules.iter().map(|rule| line::masked(rule)).collect()),

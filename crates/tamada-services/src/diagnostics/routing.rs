@@ -63,11 +63,11 @@ pub async fn bypasses(
     if router_hosts(checked).all(is_loopback) {
         return Vec::new();
     }
-    let (sources, status) = tokio::join!(router_sources(checked, report), postgres.hba_status());
+    let (sources, status) = tokio::join!(router_sources(checked, report), postgres.hba().status());
     let sources: Vec<_> = sources.into_iter().map(|(_, address)| address).collect();
     let rules = proposed.map(line::rules).or(status.rules).unwrap_or_default();
     let bypass = |Bypass { rule, rejects, admitted_by }| RouterBypass { rule, rejects, admitted_by };
-    postgres.router_bypasses(&rules, &sources).into_iter().map(bypass).collect()
+    postgres.hba().router_bypasses(&rules, &sources).into_iter().map(bypass).collect()
 }
 
 /// The hosts on which this member's router accepts clients.
