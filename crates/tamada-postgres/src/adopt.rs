@@ -25,7 +25,7 @@ const NOT_A_STANDBY: &str = "55000";
 impl Postgres {
     pub async fn adopt(&self) {
         let (config, markers) = (self.config(), self.0.markers.clone());
-        let upgrade = self.0.upgrade.clone();
+        let upgrade = self.upgrade().seen.clone();
         let scan = move || {
             upgrade.refresh(&config.data_dir);
             if let Err(error) = crate::storage::recover(&config, &markers) {

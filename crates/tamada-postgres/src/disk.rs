@@ -68,8 +68,6 @@ pub(crate) struct Disk {
     pub records: ThreadLimit,
     /// For the installed programs, whose volume may hang while that of the data does not.
     pub programs: ThreadLimit,
-    /// For the standbys' requests for the manifest of a major upgrade.
-    pub manifest: ThreadLimit,
     /// For the files that configure pgBackRest, whose writes must stay in order.
     pub pgbackrest_config: ThreadLimit,
 }
@@ -83,7 +81,6 @@ impl Default for Disk {
             cycle_work: ThreadLimit::new(4),
             records: ThreadLimit::new(1),
             programs: ThreadLimit::new(1),
-            manifest: ThreadLimit::new(2),
             pgbackrest_config: ThreadLimit::new(1),
         }
     }

@@ -15,6 +15,7 @@
 //! | how the agent logs in to restored data, and sets its roles | `roles/` |
 //! | backups, and what a repository holds | [`PgBackRest`] |
 //! | the status of `pg_hba.conf`, and the checks before a change | [`hba::Hba`] |
+//! | the steps of a major upgrade | [`MajorUpgrade`] |
 //! | which files a clone or rewind may remove | `storage/` |
 
 mod address;
@@ -83,4 +84,5 @@ pub use slots::{SlotGap, SlotIdentity};
 pub use storage::DiskSpace;
 pub use supervisor::Postgres;
 pub use tools::has_waldump;
+pub use upgrade::MajorUpgrade;
 pub use upgrade::manifest::{FetchError, ManifestSource};

@@ -61,7 +61,7 @@ impl Postgres {
         let deadline = Deadline::after(timeout);
         // The disk gets at most half of the time, so that a hung volume leaves some for the server.
         let (scan, fingerprint) = self.scan(timeout / 2).await;
-        let upgrade = self.0.upgrade.get();
+        let upgrade = self.upgrade().seen.get();
         // After a scan that did not end, no other read is waited for.
         let disk_deadline = if fingerprint.is_some() { deadline } else { Deadline::after(Duration::ZERO) };
         let needs_post_bootstrap = matches!(&scan, Ok(Some((contents, _))) if contents.needs_post_bootstrap);
@@ -145,7 +145,7 @@ impl Postgres {
     async fn scan(&self, timeout: Duration) -> (Result<Option<Scan>, String>, Option<u64>) {
         let (config, markers) = (self.config(), self.0.markers.clone());
         let watched = self.0.conf.with(|conf| conf.schedule.watched());
-        let upgrade = self.0.upgrade.clone();
+        let upgrade = self.upgrade().seen.clone();
         let read = self.0.stall.timed_scan(&self.data_dir(), move || {
             upgrade.refresh(&config.data_dir);
             let files = data_dir::scan(&config.data_dir, &markers);
@@ -180,7 +180,8 @@ impl Postgres {
         let postmaster = self.track_postmaster(contents.pid_file.as_ref());
         let fresh = postmaster.is_none();
         // These stages rename `pg_control`.
-        let is_in_flux = self.0.upgrade.is_at(UpgradeStage::Building) || self.0.upgrade.is_at(UpgradeStage::Exchanging);
+        let is_in_flux =
+            self.upgrade().seen.is_at(UpgradeStage::Building) || self.upgrade().seen.is_at(UpgradeStage::Exchanging);
         if !is_in_flux && (fresh || self.0.data.with(|data| data.control.is_none())) {
             self.refresh_control(deadline).await;
         }

@@ -41,7 +41,7 @@ impl Postgres {
         let data_dir = self.data_dir();
         // A server that pg_upgrade has started is not the member's.
         let found = file
-            .filter(|_| !self.0.upgrade.is_at(UpgradeStage::Building))
+            .filter(|_| !self.upgrade().seen.is_at(UpgradeStage::Building))
             .filter(|file| !file.single_user && is_postmaster(file, &data_dir, self.tools().file_name(Tool::Postgres)))
             .and_then(|file| Postmaster::watch(file.pid, file.started, file.port))
             .filter(|postmaster| !self.is_fenced(postmaster.pid))

@@ -26,6 +26,7 @@ use crate::process::tool_run::CurrentRun;
 use crate::slots::Consumers;
 use crate::state::{BootstrapState, ConfState, DataState, Lifecycle, ServerState};
 use crate::tools::Tools;
+use crate::upgrade::MajorUpgrade;
 use crate::watch::Watches;
 
 /// The configuration in force. Clones see every reload.
@@ -38,17 +39,16 @@ pub struct Postgres(pub(crate) Arc<Inner>);
 pub(crate) struct Inner {
     pub tools: Tools,
     pub markers: Markers,
-    pub upgrade: crate::upgrade::LastSeen,
     pub disk: Arc<Disk>,
     pub files: FileOps,
     pub connector: Connector,
     pgbackrest: PgBackRest,
     hba: Hba,
+    upgrade: MajorUpgrade,
     pub stall: crate::stall::Checks,
     pub callbacks: Callbacks,
     pub watches: Arc<Watches>,
     pub kept_wal: crate::kept_wal::KeptWal,
-    pub manifest_source: std::sync::OnceLock<crate::ManifestSource>,
     pub restore_planner: std::sync::OnceLock<crate::RestorePlanner>,
     /// The running postmaster, if one is known.
     pub postmaster: watch::Sender<Option<Arc<Postmaster>>>,
@@ -141,7 +141,7 @@ impl Postgres {
         let inner = Inner {
             tools,
             markers,
-            upgrade: Default::default(),
+            upgrade: MajorUpgrade::new(&files),
             disk,
             files,
             connector,
@@ -151,7 +151,6 @@ impl Postgres {
             callbacks: Callbacks::default(),
             watches,
             kept_wal: Default::default(),
-            manifest_source: Default::default(),
             restore_planner: Default::default(),
             postmaster,
             heartbeat: Default::default(),
@@ -199,6 +198,10 @@ impl Postgres {
 
     pub fn hba(&self) -> &Hba {
         &self.0.hba
+    }
+
+    pub fn upgrade(&self) -> &MajorUpgrade {
+        &self.0.upgrade
     }
 
     pub(crate) fn tools(&self) -> &Tools {

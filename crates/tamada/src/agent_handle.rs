@@ -133,7 +133,7 @@ impl AgentHandle for ChannelHandle {
 
     fn manifest_chunk(&self, offset: u64) -> Pin<Box<dyn Future<Output = Result<Vec<u8>, String>> + Send>> {
         let postgres = self.postgres.clone();
-        Box::pin(async move { postgres.manifest_chunk(offset).await.map_err(|error| error.with_causes()) })
+        Box::pin(async move { postgres.upgrade().manifest_chunk(offset).await.map_err(|error| error.with_causes()) })
     }
 
     fn progress(&self) -> Option<Progress> {

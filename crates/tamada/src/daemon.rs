@@ -264,7 +264,10 @@ fn start_services(
     let (client, pgbouncers) = (executor.client.clone(), executor.pgbouncers.clone());
     let (probes, probe_inbox) = mpsc::channel(CHANNEL_CAPACITY);
     tokio::spawn(probe::probe_on_demand(executor.postgres.clone(), probe_inbox, executor.reports.clone()));
-    executor.postgres.set_manifest_source(manifest_source::over_rest(executor.client.clone(), executor.name.clone()));
+    executor
+        .postgres
+        .upgrade()
+        .set_manifest_source(manifest_source::over_rest(executor.client.clone(), executor.name.clone()));
     let vip = executor.vips.status();
     let router = MemberRouter::start(context);
     let mut problems: Vec<ProblemSource> = vec![vip.problems(), router.problems()];

@@ -78,7 +78,7 @@ impl Postgres {
 
     async fn dispatch(&self, job: Job, handle: &JobHandle) -> Outcome {
         if !matches!(job, Job::Upgrade(_) | Job::Stop(_)) {
-            self.refuse_during_upgrade().await?;
+            self.upgrade().refuse_other_jobs().await?;
         }
         match job {
             Job::Bootstrap => self.bootstrap(handle).await,

@@ -351,7 +351,7 @@ impl Postgres {
         if let Some(callback) = pending {
             self.fire(callback, role);
         }
-        self.remove_old_external_files();
+        self.upgrade().remove_old_external_files();
         self.save_backups().await;
         let launched_with = self.0.conf.with(|conf| conf.launched_with.take());
         if let Some(parameters) = launched_with {

@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use tamada_model::document::scalar_text;
 
 use super::programs::{Program, isolated};
-use super::refused;
 use super::trial::Trial;
-use crate::{PgError, Postgres};
+use super::{Step, refused};
+use crate::PgError;
 
 /// pgBackRest's exit code for a version of PostgreSQL that it does not know.
 const UNSUPPORTED_VERSION: &str = "46";
@@ -24,18 +24,18 @@ fn runs_pgbackrest(command: &str) -> bool {
     command.contains("pgbackrest") || command.contains("--stanza")
 }
 
-impl Postgres {
+impl Step<'_> {
     /// Returns pgBackRest's program, if the member uses it.
     pub(super) async fn check_archive_commands(&self, warnings: &mut Vec<String>) -> Result<Option<PathBuf>, PgError> {
-        let config = self.config();
+        let config = self.member.config();
         let mut commands = vec![("restore_command", config.recovery_conf.get("restore_command").map(scalar_text))];
         // The command that came with restored data is dropped with that data.
-        let kept = self.0.conf.with(|conf| conf.kept_restore_command.clone());
-        let active = self.setting_after_restart("restore_command").await;
+        let kept = self.member.0.conf.with(|conf| conf.kept_restore_command.clone());
+        let active = self.member.setting_after_restart("restore_command").await;
         commands.push(("restore_command", active.filter(|command| kept.as_ref() != Some(command))));
-        if self.setting_after_restart("archive_mode").await.as_deref() != Some("off") {
+        if self.member.setting_after_restart("archive_mode").await.as_deref() != Some("off") {
             for name in ["archive_command", "archive_library"] {
-                commands.push((name, self.setting_after_restart(name).await));
+                commands.push((name, self.member.setting_after_restart(name).await));
             }
         }
         let mut program = config.pgbackrest.as_ref().map(|pgbackrest| pgbackrest.program.clone());
@@ -68,7 +68,7 @@ impl Trial<'_> {
             .path("--pg1-path", &self.directory(to))
             .path("--repo1-path", &directory)
             .path("--lock-path", &directory);
-        match self.postgres.run_program(create, Some(self.marker), self.cancel).await {
+        match self.step.run_program(create, Some(self.marker)).await {
             Ok(()) => Ok(None),
             Err(PgError::Cancelled) => Err(PgError::Cancelled),
             Err(PgError::Exited { code, detail, .. }) if code == UNSUPPORTED_VERSION => Err(refused(format!(

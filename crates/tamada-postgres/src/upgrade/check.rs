@@ -7,12 +7,12 @@ use super::directories::create_private;
 use super::inventory::names;
 use super::marker::Marker;
 use super::programs::{Program, isolated, quote};
-use super::refused;
 use super::trial::Trial;
+use super::{Step, refused};
 use crate::job::stop::checkpoint_before_shutdown;
 use crate::storage::{self, tree};
 use crate::tools::{self, Tool};
-use crate::{CancelToken, PgError, Postgres, setup};
+use crate::{PgError, setup};
 
 /// Any member may be the primary that gathers the statistics.
 const PROGRAMS: [&str; 7] = ["pg_upgrade", "pg_resetwal", "pg_dump", "pg_dumpall", "pg_restore", "psql", "vacuumdb"];
@@ -30,41 +30,31 @@ fn version_warnings(plan: &UpgradePlan) -> impl Iterator<Item = String> {
     plan.to.untested_warning().into_iter().chain(has_fewer_locks.then(|| locks.to_owned()))
 }
 
-impl Postgres {
-    pub(super) async fn check_upgrade(
-        &self,
-        plan: UpgradePlan,
-        is_leader: bool,
-        cancel: &CancelToken,
-    ) -> Result<UpgradeCheck, PgError> {
-        self.remove_upgrade(&[UpgradeStage::Preparing]).await?;
-        let checked = self.run_checks(plan, is_leader, cancel).await;
+impl Step<'_> {
+    pub(super) async fn check(&self, plan: UpgradePlan, is_leader: bool) -> Result<UpgradeCheck, PgError> {
+        self.upgrade.remove(&[UpgradeStage::Preparing]).await?;
+        let checked = self.run_checks(plan, is_leader).await;
         if checked.is_err() || plan.options.check_only || !is_leader {
-            let removed = self.remove_upgrade(&[UpgradeStage::Preparing]).await;
+            let removed = self.upgrade.remove(&[UpgradeStage::Preparing]).await;
             if checked.is_ok() {
                 removed?;
             }
         }
         if checked.is_ok() && !plan.options.check_only {
-            let mut client = self.upgrade_session(None).await?;
+            let mut client = self.session(None).await?;
             client.timeout = None;
             tokio::select! {
-                done = self.await_checkpoint(client.query(checkpoint_before_shutdown(plan.from))) => done?,
-                () = cancel.cancelled() => return Err(PgError::Cancelled),
+                done = self.member.await_checkpoint(client.query(checkpoint_before_shutdown(plan.from))) => done?,
+                () = self.cancel.cancelled() => return Err(PgError::Cancelled),
             };
         }
         checked
     }
 
-    async fn run_checks(
-        &self,
-        plan: UpgradePlan,
-        is_leader: bool,
-        cancel: &CancelToken,
-    ) -> Result<UpgradeCheck, PgError> {
+    async fn run_checks(&self, plan: UpgradePlan, is_leader: bool) -> Result<UpgradeCheck, PgError> {
         let (mut warnings, mut estimate) = (Vec::new(), None);
         self.check_new_programs(plan.to).await?;
-        self.check_new_parameters(plan.to, cancel).await?;
+        self.check_new_parameters(plan.to).await?;
         let pgbackrest = self.check_archive_commands(&mut warnings).await?;
         let inventory = self.inventory().await?;
         if is_leader {
@@ -73,18 +63,18 @@ impl Postgres {
         } else {
             warnings.extend(self.check_replay().await?);
         }
-        let mut marker = self.files(move |config| Marker::begin(config, &plan)).await?;
+        let mut marker = self.files.run(move |config| Marker::begin(config, &plan)).await?;
         marker.install_user = Some(inventory.install_user.clone());
         marker.has_poolers = self.has_poolers().await?;
         let (schema, segment) = (inventory.schema_bytes, inventory.segment_bytes);
-        self.with_marker(&marker, move |marker| {
+        let prepare = move |marker: &Marker| {
             check_space(marker, schema, segment, is_leader)?;
             marker.create_socket_dir()?;
             create_private(&marker.trial_dir())
-        })
-        .await?;
+        };
+        self.upgrade.with_marker(&marker, prepare).await?;
         let settings = self.trial_settings(&marker, &inventory).await;
-        let trial = Trial { postgres: self, marker: &marker, inventory: &inventory, settings, cancel };
+        let trial = Trial { step: *self, marker: &marker, inventory: &inventory, settings };
         if !plan.options.after_check {
             trial.initdb(plan.to, &trial.directory(plan.to)).await?;
             if let Some(program) = pgbackrest {
@@ -101,28 +91,28 @@ impl Postgres {
             }
         }
         if is_leader && !plan.options.check_only {
-            self.with_marker(&marker, |marker| tree::remove(&marker.trial_dir())).await?;
+            self.upgrade.with_marker(&marker, |marker| tree::remove(&marker.trial_dir())).await?;
             trial.initdb(plan.to, &marker.new_dir()).await?;
             // The first pooler may have been registered during the rehearsal.
             marker.has_poolers = self.has_poolers().await?;
-            self.with_marker(&marker, |marker| marker.sync_new().and_then(|()| marker.save())).await?;
+            self.upgrade.with_marker(&marker, |marker| marker.sync_new().and_then(|()| marker.save())).await?;
         }
         Ok(UpgradeCheck { estimate, warnings })
     }
 
     async fn has_poolers(&self) -> Result<bool, PgError> {
-        Ok(pooler::has_group(&mut self.upgrade_session(None).await?).await?)
+        Ok(pooler::has_group(&mut self.session(None).await?).await?)
     }
 
     async fn check_new_programs(&self, to: PgMajor) -> Result<(), PgError> {
-        if !self.tools().follows_data() {
+        if !self.tools.follows_data() {
             return Err(refused(format!(
                 "postgresql.bin_dir ({}) has no {{major}}: run `tamada init migrate`, or write it like \
                  /usr/lib/postgresql/{{major}}/bin and restart the agent",
-                self.tools().location()
+                self.tools.location()
             )));
         }
-        let (tools, place) = (self.tools().of(to), self.tools().of(to).location());
+        let (tools, place) = (self.tools.of(to), self.tools.of(to).location());
         let directory = tools.directory();
         let mut missing: Vec<&str> = Tool::NEEDED.map(Tool::name).into_iter().chain(PROGRAMS).collect();
         let needed = missing.len();
@@ -130,7 +120,7 @@ impl Postgres {
             missing.retain(|name| !tools::can_run(&directory.join(name)));
             Ok(missing)
         };
-        let missing = self.files(find).await?;
+        let missing = self.files.run(find).await?;
         if !missing.is_empty() {
             let lacking =
                 if missing.len() < needed { format!(", which lacks {}", missing.join(", ")) } else { String::new() };
@@ -146,12 +136,12 @@ impl Postgres {
     }
 
     /// The new version reads the files as they are, with those that they include and `postgresql.auto.conf`.
-    async fn check_new_parameters(&self, to: PgMajor, cancel: &CancelToken) -> Result<(), PgError> {
-        let read = Program("postgres", isolated(&self.tools().of(to).path(Tool::Postgres)))
+    async fn check_new_parameters(&self, to: PgMajor) -> Result<(), PgError> {
+        let read = Program("postgres", isolated(&self.tools.of(to).path(Tool::Postgres)))
             .args(["-C", "port", "--lc_messages=C", "--log_min_messages=warning", "--log_line_prefix=", "-D"])
-            .args([self.data_dir()])
-            .path("--config-file", &self.conf_path());
-        self.run_program(read, None, cancel).await.map_err(|error| match error {
+            .args([self.files.data_dir()])
+            .path("--config-file", &self.member.conf_path());
+        self.run_program(read, None).await.map_err(|error| match error {
             PgError::Exited { detail, .. } => {
                 refused(format!("PostgreSQL {to} refuses a parameter; remove or change it first: {detail}"))
             }
@@ -190,7 +180,7 @@ impl Postgres {
             let disabled = "these subscriptions will be disabled, and lose their position and their list of tables";
             notes.push(("SELECT subname FROM pg_subscription".to_owned(), disabled));
         }
-        let client = &mut self.upgrade_session(None).await?;
+        let client = &mut self.session(None).await?;
         for (is_obstacle, queries) in [(true, obstacles), (false, notes)] {
             for (sql, text) in queries {
                 match &names(client, &sql).await?[..] {
@@ -205,7 +195,7 @@ impl Postgres {
 
     /// A standby can stream, and yet not reach the shutdown checkpoint. That must not show only after writes have stopped.
     async fn check_replay(&self) -> Result<Option<String>, PgError> {
-        let replay = self.upgrade_session(None).await?.query_row(REPLAY).await?;
+        let replay = self.session(None).await?.query_row(REPLAY).await?;
         if replay.boolean(0) {
             return Err(refused("replay is paused: resume it with SELECT pg_wal_replay_resume()"));
         }

@@ -6,34 +6,30 @@ use tamada_model::{PgMajor, UpgradeCheck, UpgradePlan};
 
 use super::inventory::names;
 use super::programs::quote;
-use super::refused;
-use crate::{CancelToken, PgError, Postgres};
+use super::{Step, refused};
+use crate::PgError;
 
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(600);
 /// An extension is older than those that depend on it.
 const UPDATES: &str = "SELECT format('ALTER EXTENSION %I UPDATE', extname) FROM pg_extension e \
     JOIN pg_available_extensions ON name = extname WHERE extversion <> default_version ORDER BY e.oid";
 
-impl Postgres {
+impl Step<'_> {
     /// Rough statistics come first, because clients are already back. From version 18 `pg_upgrade` keeps most of them,
     /// but not the counters that trigger autovacuum.
-    pub(super) async fn finish_upgrade(
-        &self,
-        plan: UpgradePlan,
-        cancel: &CancelToken,
-    ) -> Result<UpgradeCheck, PgError> {
+    pub(super) async fn finish(&self, plan: UpgradePlan) -> Result<UpgradeCheck, PgError> {
         let passes: &[&[&str]] = match plan.to >= PgMajor::of(18) {
             true => &[&["--analyze-in-stages", "--missing-stats-only"], &["--analyze-only"]],
             false => &[&["--analyze-in-stages"]],
         };
         for options in passes {
             let vacuumdb = self.client_program("vacuumdb")?.args(["--all", "--quiet", "--skip-locked", "--jobs=2"]);
-            self.run_program(vacuumdb.args(*options), None, cancel).await?;
+            self.run_program(vacuumdb.args(*options), None).await?;
         }
         if plan.options.update_extensions {
             tokio::select! {
                 updated = self.update_extensions() => updated?,
-                () = cancel.cancelled() => return Err(PgError::Cancelled),
+                () = self.cancel.cancelled() => return Err(PgError::Cancelled),
             }
         }
         Ok(UpgradeCheck::default())
@@ -43,10 +39,10 @@ impl Postgres {
     async fn update_extensions(&self) -> Result<(), PgError> {
         let mut failures = Vec::new();
         for database in self.databases().await? {
-            let statements = names(&mut self.upgrade_session(Some(&database)).await?, UPDATES).await?;
+            let statements = names(&mut self.session(Some(&database)).await?, UPDATES).await?;
             for statement in statements {
                 // TimescaleDB accepts its update only as the first statement of a session.
-                let mut client = self.upgrade_session(Some(&database)).await?;
+                let mut client = self.session(Some(&database)).await?;
                 client.timeout = Some(UPDATE_TIMEOUT);
                 tracing::info!("in the database {database}: {statement}");
                 if let Err(error) = client.query(&statement).await {

@@ -7,8 +7,9 @@ use serde_json::Value;
 use tamada_model::PgMajor;
 use tamada_pg_client::{Client, Rows};
 
+use super::Step;
+use crate::PgError;
 use crate::connect::StatementTimeout;
-use crate::{PgError, Postgres};
 
 pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -48,9 +49,9 @@ pub(super) async fn names(client: &mut Client, sql: &str) -> Result<Vec<String>,
     Ok(rows(client, sql).await?.iter().map(|row| row.text(0)).collect())
 }
 
-impl Postgres {
-    pub(super) async fn upgrade_session(&self, database: Option<&str>) -> Result<Client, PgError> {
-        let mut client = self.0.connector.connect_to_database("upgrade", StatementTimeout::Unlimited, database).await?;
+impl Step<'_> {
+    pub(super) async fn session(&self, database: Option<&str>) -> Result<Client, PgError> {
+        let mut client = self.connector.connect_to_database("upgrade", StatementTimeout::Unlimited, database).await?;
         client.timeout = Some(QUERY_TIMEOUT);
         Ok(client)
     }
@@ -58,11 +59,11 @@ impl Postgres {
     /// `template1` is first, as in `pg_upgrade`, which also needs to connect to all of them.
     pub(super) async fn databases(&self) -> Result<Vec<String>, PgError> {
         let sql = "SELECT datname FROM pg_database WHERE datname <> 'template0' ORDER BY datname <> 'template1', oid";
-        names(&mut self.upgrade_session(None).await?, sql).await
+        names(&mut self.session(None).await?, sql).await
     }
 
     pub(super) async fn inventory(&self) -> Result<Inventory, PgError> {
-        let row = self.upgrade_session(None).await?.query_row(CLUSTER).await?;
+        let row = self.session(None).await?.query_row(CLUSTER).await?;
         let mut inventory = Inventory {
             template0: serde_json::from_str(&row.text(0)).unwrap_or_default(),
             encoding: row.text(1),
@@ -75,7 +76,7 @@ impl Postgres {
             ..Inventory::default()
         };
         for database in &inventory.databases {
-            let client = &mut self.upgrade_session(Some(database)).await?;
+            let client = &mut self.session(Some(database)).await?;
             inventory
                 .libraries
                 .extend(names(client, LIBRARIES).await?.into_iter().map(|name| (name, database.clone())));

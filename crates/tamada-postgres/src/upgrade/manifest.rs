@@ -20,7 +20,8 @@ use bytes::{Buf as _, Bytes};
 use futures_util::future::BoxFuture;
 use tokio::sync::mpsc;
 
-use crate::{CancelToken, PgError, Postgres};
+use super::MajorUpgrade;
+use crate::{CancelToken, PgError};
 
 const CHUNK_BYTES: usize = 2 << 20;
 /// For one chunk, with all retries. Clients cannot write meanwhile.
@@ -37,11 +38,11 @@ pub enum FetchError {
     Refused(String),
 }
 
-impl Postgres {
+impl MajorUpgrade {
     /// On the leader, after `pg_upgrade --link` from `old` to `new`. Replaces an earlier manifest.
-    pub(crate) async fn build_manifest(&self, old: &Path, new: &Path, cancel: &CancelToken) -> Result<(), PgError> {
+    pub(super) async fn build_manifest(&self, old: &Path, new: &Path, cancel: &CancelToken) -> Result<(), PgError> {
         let (old, new, path, cancel) = (old.to_owned(), new.to_owned(), self.manifest_path(), cancel.clone());
-        let built = self.0.files.watched(move || build::build(&old, &new, &path, &cancel)).await?;
+        let built = self.files.watched(move || build::build(&old, &new, &path, &cancel)).await?;
         if built.is_err() {
             self.remove_manifest().await?;
         }
@@ -53,17 +54,17 @@ impl Postgres {
     /// `new` may exist, with the member's configuration files, and with `pg_wal` as a link to an empty directory. Each
     /// tablespace gets the new version's subdirectory in this member's own location. After an error, the caller removes
     /// these subdirectories and `new`.
-    pub(crate) async fn link_from_manifest(
+    pub(super) async fn link_from_manifest(
         &self,
         api_url: &str,
         old: &Path,
         new: &Path,
         cancel: &CancelToken,
     ) -> Result<(), PgError> {
-        let source = self.0.manifest_source.get().ok_or_else(|| not_fetched("no REST client is set up"))?;
+        let source = self.manifest_source.get().ok_or_else(|| not_fetched("no REST client is set up"))?;
         let (sender, receiver) = mpsc::channel(1);
         let (old, new, token) = (old.to_owned(), new.to_owned(), cancel.clone());
-        let linking = self.0.files.watched(move || link::link(Chunks(Bytes::new(), receiver), &old, &new, &token));
+        let linking = self.files.watched(move || link::link(Chunks(Bytes::new(), receiver), &old, &new, &token));
         tokio::pin!(linking);
         let fetched = tokio::select! {
             linked = &mut linking => return linked?,
@@ -75,25 +76,25 @@ impl Postgres {
     }
 
     /// When the upgrade is committed or aborted.
-    pub(crate) async fn remove_manifest(&self) -> Result<(), PgError> {
+    pub(super) async fn remove_manifest(&self) -> Result<(), PgError> {
         let path = self.manifest_path();
-        self.0.files.watched(move || remove(&path)).await?
+        self.files.watched(move || remove(&path)).await?
     }
 
     /// Only the first call has an effect.
     pub fn set_manifest_source(&self, source: ManifestSource) {
-        self.0.manifest_source.get_or_init(|| source);
+        self.manifest_source.get_or_init(|| source);
     }
 
     /// The manifest contains password hashes: the caller checks the client and the phase.
     pub async fn manifest_chunk(&self, offset: u64) -> Result<Vec<u8>, PgError> {
         let path = self.manifest_path();
         let read = move || read_chunk(&path, offset).map_err(PgError::file("reading", &path));
-        self.0.disk.manifest.run(CHUNK_TIMEOUT, read).await?
+        self.manifest_reads.run(CHUNK_TIMEOUT, read).await?
     }
 
     fn manifest_path(&self) -> PathBuf {
-        self.data_dir().with_added_extension("upgrade-manifest")
+        self.files.data_dir().with_added_extension("upgrade-manifest")
     }
 }
 

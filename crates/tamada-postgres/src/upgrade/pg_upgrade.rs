@@ -10,12 +10,12 @@ use tamada_pg_client::pooler::PoolerAccess;
 use super::directories::create_private;
 use super::marker::Marker;
 use super::programs::{PORT, quote};
-use super::refused;
 use super::servers::PrivateServer;
+use super::{Step, refused};
+use crate::PgError;
 use crate::configure::{controlled, files};
 use crate::pooler::UpgradedServer;
 use crate::storage::tree;
-use crate::{CancelToken, PgError, Postgres};
 
 const MAX_JOBS: usize = 4;
 
@@ -40,26 +40,26 @@ impl Marker {
     }
 }
 
-impl Postgres {
+impl Step<'_> {
     /// Upgrades the data directory into the fresh one, and leaves neither initdb's configuration nor a log there.
-    pub(super) async fn upgrade_data(&self, marker: &Marker, cancel: &CancelToken) -> Result<(), PgError> {
-        let written = self.files(files::read_agent_conf).await?.map(|conf| conf.parameters).unwrap_or_default();
+    pub(super) async fn upgrade_data(&self, marker: &Marker) -> Result<(), PgError> {
+        let written = self.files.run(files::read_agent_conf).await?.map(|conf| conf.parameters).unwrap_or_default();
         let is_needed = |option: &String| {
             !["--port=", "--listen_addresses=", "--cluster_name="].iter().any(|it| option.starts_with(it))
         };
         let mut options: Vec<String> = controlled::command_line(&written).into_iter().filter(is_needed).collect();
         options.extend(QUIET.map(|(name, value)| format!("--{name}={value}")));
-        options.push(format!("--config-file='{}'", self.conf_path().display()));
+        options.push(format!("--config-file='{}'", self.member.conf_path().display()));
         options.push(format!("--hba_file='{}'", marker.new_dir().join("pg_hba.conf").display()));
         // With `archive_mode` off, the WAL that this server writes would be a gap in the archive after an abort.
         options.push("--archive_command=".to_owned());
         options.extend((marker.from >= PgMajor::of(15)).then(|| "--archive_library=".to_owned()));
-        self.pg_upgrade(marker, [&marker.data_dir, &marker.new_dir()], &options.join(" "), cancel).await?;
-        self.with_marker(marker, |marker| {
+        self.pg_upgrade(marker, [&marker.data_dir, &marker.new_dir()], &options.join(" ")).await?;
+        let clean = |marker: &Marker| {
             let is_temporary = |name: &str| !crate::storage::ownership::is_cluster_data(name) && name != "pg_stat_tmp";
             tree::entries_named(&marker.new_dir(), is_temporary)?.iter().try_for_each(|path| tree::remove(path))
-        })
-        .await
+        };
+        self.upgrade.with_marker(marker, clean).await
     }
 
     pub(super) async fn pg_upgrade(
@@ -67,48 +67,47 @@ impl Postgres {
         marker: &Marker,
         [old, new]: [&Path; 2],
         old_options: &str,
-        cancel: &CancelToken,
     ) -> Result<(), PgError> {
-        self.with_marker(marker, Marker::create_socket_dir).await?;
+        self.upgrade.with_marker(marker, Marker::create_socket_dir).await?;
         let jobs = std::thread::available_parallelism().map_or(1, |count| count.get().min(MAX_JOBS));
         let program = self
-            .upgrade_program(marker, marker.to, "pg_upgrade")
+            .program(marker, marker.to, "pg_upgrade")
             .args(["--link", &format!("--jobs={jobs}"), &format!("--old-port={PORT}"), &format!("--new-port={PORT}")])
             .args((marker.to >= PgMajor::of(15)).then_some("--no-sync"))
             .args(["--old-options", old_options])
-            .path("--old-bindir", &self.tools().of(marker.from).directory())
-            .path("--new-bindir", &self.tools().of(marker.to).directory())
+            .path("--old-bindir", &self.tools.of(marker.from).directory())
+            .path("--new-bindir", &self.tools.of(marker.to).directory())
             .path("--old-datadir", old)
             .path("--new-datadir", new)
             .path("--socketdir", &marker.socket_dir);
-        let Err(error) = self.run_program(program, Some(marker), cancel).await else {
-            return Box::pin(self.restore_pooler_lookup(marker, new, cancel)).await;
+        let Err(error) = self.run_program(program, Some(marker)).await else {
+            return Box::pin(self.restore_pooler_lookup(marker, new)).await;
         };
-        self.end_upgrade_processes(marker).await?;
+        self.upgrade.end_processes(marker).await?;
         let new = new.to_owned();
         // Before version 15, the reports are in the working directory.
-        self.with_marker(marker, move |marker| {
+        let explain = move |marker: &Marker| {
             let mut directories = tree::entries(&new.join("pg_upgrade_output.d"))?;
             directories.extend(directories.clone().into_iter().map(|run| run.join("log")).chain([marker.work_dir()]));
             Err(with_reports(error, &directories))
-        })
-        .await
+        };
+        self.upgrade.with_marker(marker, explain).await
     }
 
     /// `pg_upgrade` leaves the poolers' function behind. It is created before the standbys get the new catalogs, so
     /// that no member ever admits a client without it.
-    async fn restore_pooler_lookup(&self, marker: &Marker, new: &Path, cancel: &CancelToken) -> Result<(), PgError> {
+    async fn restore_pooler_lookup(&self, marker: &Marker, new: &Path) -> Result<(), PgError> {
         if !marker.has_poolers {
             return Ok(());
         }
-        let server = PrivateServer { postgres: self, marker, major: marker.to, directory: new, cancel };
+        let server = PrivateServer { step: *self, marker, major: marker.to, directory: new };
         server.start().await?;
-        let upgraded = Arc::new(UpgradedServer { postgres: self.clone(), target: server.target() });
+        let upgraded = Arc::new(UpgradedServer { postgres: self.member.clone(), target: server.target() });
         tokio::select! {
             provided = PoolerAccess::provide_function_in_upgrade(upgraded) => {
                 provided.map_err(|error| refused(error.to_string()))?;
             }
-            () = cancel.cancelled() => return Err(PgError::Cancelled),
+            () = self.cancel.cancelled() => return Err(PgError::Cancelled),
         }
         server.stop().await
     }

@@ -18,9 +18,9 @@ use tamada_process::{child, pasteable, table};
 use tokio::process::Command;
 
 use super::marker::Marker;
-use super::refused;
+use super::{MajorUpgrade, Step, refused};
 use crate::address::Protocol;
-use crate::{CancelToken, PgError, Postgres, pgpass, session_settings};
+use crate::{CancelToken, PgError, pgpass, session_settings};
 
 const VARIABLE: &str = "TAMADA_UPGRADE";
 /// Only a part of the socket's name: these servers do not listen on TCP.
@@ -60,12 +60,12 @@ impl Program {
     }
 }
 
-impl Postgres {
+impl Step<'_> {
     /// A program that works on the upgrade's own servers. A shell changes the directory, because that may block.
-    pub(super) fn upgrade_program(&self, marker: &Marker, major: PgMajor, name: &'static str) -> Program {
+    pub(super) fn program(&self, marker: &Marker, major: PgMajor, name: &'static str) -> Program {
         let mut command = isolated("/bin/sh".as_ref());
         command.args(["-c", &format!(r#"cd "${VARIABLE}" && exec "$@""#), "sh"]);
-        command.arg(self.tools().of(major).directory().join(name)).env(VARIABLE, marker.work_dir());
+        command.arg(self.tools.of(major).directory().join(name)).env(VARIABLE, marker.work_dir());
         command.env("PGHOST", &marker.socket_dir).env("PGPORT", PORT.to_string());
         command.envs(marker.install_user.iter().map(|user| ("PGUSER", user)));
         command.env("PGOPTIONS", session_settings::options(marker.from, 0));
@@ -77,12 +77,12 @@ impl Postgres {
     /// Its standard input is a file in memory that is both password file and service file: libpq skips what precedes
     /// the service's section. So no secret is on the command line, or is left on a disk.
     pub(super) fn client_program(&self, name: &'static str) -> Result<Program, PgError> {
-        let (config, (host, port)) = (self.config(), self.0.connector.local_address(Protocol::Sql));
+        let (config, (host, port)) = (self.member.config(), self.connector.local_address(Protocol::Sql));
         let host = host.to_string();
         let mut lines = pgpass::lines(&pgpass::Server { host: &format!("{host},localhost"), port }, &config.superuser);
-        let mut command = child::command(&self.tools().directory().join(name));
+        let mut command = child::command(&self.tools.directory().join(name));
         pgpass::pass_to(&mut command, (!lines.is_empty()).then_some("/dev/stdin".as_ref()));
-        let login = dsn::Dsn::parse(&dsn::to_server(&host, port, &config.superuser).text(self.major()));
+        let login = dsn::Dsn::parse(&dsn::to_server(&host, port, &config.superuser).text(self.connector.major()));
         lines.push("[tamada]".to_owned());
         lines.extend(login.unwrap_or_default().iter().map(|(key, value)| format!("{key}={value}")));
         let file = || {
@@ -91,7 +91,7 @@ impl Postgres {
             writeln!(file, "{}", lines.join("\n")).map(|()| file)
         };
         command.stdin(file().map_err(|source| PgError::NotRun { tool: name.to_owned(), source })?);
-        let options = session_settings::superuser_options(self.major(), 0) + " -c synchronous_commit=local";
+        let options = session_settings::superuser_options(self.connector.major(), 0) + " -c synchronous_commit=local";
         command.env("PGSERVICEFILE", "/dev/stdin").env("PGSERVICE", "tamada").env("PGOPTIONS", options);
         Ok(Program(name, command).args(["--no-password"]))
     }
@@ -101,14 +101,14 @@ impl Postgres {
         &self,
         Program(name, command): Program,
         marker: Option<&Marker>,
-        cancel: &CancelToken,
     ) -> Result<(), PgError> {
         tracing::debug!("running: {}", pasteable::command_line(&command));
         let (group, unwatched) = (std::sync::OnceLock::new(), CancelToken::default());
-        let stalled = self.processes_stall(Wait::Upgrade, || self.sample_with_servers(group.get().copied(), marker));
+        let stalled =
+            self.member.processes_stall(Wait::Upgrade, || self.sample_with_servers(group.get().copied(), marker));
         let output = tokio::select! {
             biased;
-            () = cancel.cancelled() => return Err(PgError::Cancelled),
+            () = self.cancel.cancelled() => return Err(PgError::Cancelled),
             output = child::run_collecting(command, &unwatched, |id| { group.get_or_init(|| id); }) => output?,
             waited = stalled => return Err(PgError::Stalled(waited)),
         };
@@ -125,25 +125,27 @@ impl Postgres {
 
     async fn sample_with_servers(&self, program: Option<i32>, marker: Option<&Marker>) -> Vec<Activity> {
         let servers = match marker {
-            Some(marker) => self.upgrade_processes(marker).await.unwrap_or_default().servers,
-            None => Vec::from_iter(self.postmaster().map(|postmaster| postmaster.pid)),
+            Some(marker) => self.upgrade.processes(marker).await.unwrap_or_default().servers,
+            None => Vec::from_iter(self.member.postmaster().map(|postmaster| postmaster.pid)),
         };
         let mut processes = Vec::new();
         for pid in program.into_iter().chain(servers) {
-            processes.extend(self.sample(pid).await);
+            processes.extend(self.member.sample(pid).await);
         }
         processes
     }
+}
 
-    async fn upgrade_processes(&self, marker: &Marker) -> Result<Processes, PgError> {
+impl MajorUpgrade {
+    async fn processes(&self, marker: &Marker) -> Result<Processes, PgError> {
         self.with_marker(marker, |marker| Ok(Processes::find(marker))).await
     }
 
     /// Kills the programs, and shuts the servers down: cleanly if possible, because one of them runs on the old data.
-    pub(super) async fn end_upgrade_processes(&self, marker: &Marker) -> Result<(), PgError> {
+    pub(super) async fn end_processes(&self, marker: &Marker) -> Result<(), PgError> {
         let (begin, mut was_quiet) = (mono(), false);
         loop {
-            let Processes { programs, servers } = self.upgrade_processes(marker).await?;
+            let Processes { programs, servers } = self.processes(marker).await?;
             // One scan can miss a process that is just being started.
             let is_quiet = programs.is_empty() && servers.is_empty();
             if std::mem::replace(&mut was_quiet, is_quiet) && is_quiet {

@@ -9,16 +9,15 @@ use super::inventory::QUERY_TIMEOUT;
 use super::marker::Marker;
 use super::pg_upgrade::with_reports;
 use super::programs::PORT;
-use super::refused;
-use crate::{CancelToken, PgError, Postgres, session_settings};
+use super::{Step, refused};
+use crate::{PgError, session_settings};
 
 /// A server on a directory from the upgrade's initdb. If it is not stopped, the removal of the upgrade ends it.
 pub(super) struct PrivateServer<'s> {
-    pub postgres: &'s Postgres,
+    pub step: Step<'s>,
     pub marker: &'s Marker,
     pub major: PgMajor,
     pub directory: &'s Path,
-    pub cancel: &'s CancelToken,
 }
 
 impl PrivateServer<'_> {
@@ -27,7 +26,7 @@ impl PrivateServer<'_> {
         let log = format!("--log={}", self.directory.join("server.log").display());
         let Err(error) = self.pg_ctl(&["start", "--options=-b", &log]).await else { return Ok(()) };
         let (major, directory) = (self.major, self.directory.to_owned());
-        Err(match self.postgres.files(move |_| Ok(with_reports(error, &[directory]))).await? {
+        Err(match self.step.files.run(move |_| Ok(with_reports(error, &[directory]))).await? {
             PgError::Exited { detail, .. } => refused(format!("PostgreSQL {major} does not start here: {detail}")),
             other => other,
         })
@@ -57,8 +56,8 @@ impl PrivateServer<'_> {
     }
 
     async fn pg_ctl(&self, args: &[&str]) -> Result<(), PgError> {
-        let program = self.postgres.upgrade_program(self.marker, self.major, "pg_ctl");
+        let program = self.step.program(self.marker, self.major, "pg_ctl");
         let program = program.args(args).path("--pgdata", self.directory);
-        self.postgres.run_program(program, Some(self.marker), self.cancel).await
+        self.step.run_program(program, Some(self.marker)).await
     }
 }

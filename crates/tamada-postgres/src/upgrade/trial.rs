@@ -19,12 +19,12 @@ use super::inventory::{Inventory, names, rows};
 use super::marker::Marker;
 use super::pg_upgrade::QUIET;
 use super::programs::{Program, quote};
-use super::refused;
 use super::servers::PrivateServer;
+use super::{Step, refused};
+use crate::PgError;
 use crate::configure::files;
 use crate::configure::parameters::Parameters;
 use crate::connect::connect;
-use crate::{CancelToken, PgError, Postgres};
 
 /// What the schema and the slots need, and what a standby compares with `pg_control`.
 const INHERITED: &str = "shared_preload_libraries dynamic_library_path extension_control_path output_plugin_libraries \
@@ -36,21 +36,22 @@ const HBA_ERRORS: &str = "SELECT format('line %s: %s', line_number, \
     FROM pg_hba_file_rules WHERE type IS NULL AND coalesce(error, '') !~ '^could not open'";
 
 pub(super) struct Trial<'t> {
-    pub postgres: &'t Postgres,
+    pub step: Step<'t>,
     pub marker: &'t Marker,
     pub inventory: &'t Inventory,
     pub settings: Parameters,
-    pub cancel: &'t CancelToken,
 }
 
-impl Postgres {
+impl Step<'_> {
     /// The parameters of the servers that run on empty clusters.
     pub(super) async fn trial_settings(&self, marker: &Marker, inventory: &Inventory) -> Parameters {
         let mut settings = Parameters::from(QUIET.map(|(name, value)| (name.to_owned(), value.to_owned())));
         for name in INHERITED.split_whitespace() {
             // A parameter of only the new version can be configured in advance.
-            let configured = || self.config().parameters.get(name).map(scalar_text);
-            settings.extend(self.setting_after_restart(name).await.or_else(configured).map(|it| (name.to_owned(), it)));
+            let configured = || self.member.config().parameters.get(name).map(scalar_text);
+            settings.extend(
+                self.member.setting_after_restart(name).await.or_else(configured).map(|it| (name.to_owned(), it)),
+            );
         }
         settings.insert("unix_socket_directories".into(), marker.socket_dir.display().to_string());
         // Recycled segments would be sent to the standbys.
@@ -71,17 +72,17 @@ impl Trial<'_> {
     }
 
     fn program(&self, major: PgMajor, name: &'static str) -> Program {
-        self.postgres.upgrade_program(self.marker, major, name)
+        self.step.program(self.marker, major, name)
     }
 
     async fn run(&self, program: Program) -> Result<(), PgError> {
-        self.postgres.run_program(program, Some(self.marker), self.cancel).await
+        self.step.run_program(program, Some(self.marker)).await
     }
 
     pub async fn initdb(&self, major: PgMajor, directory: &Path) -> Result<(), PgError> {
         let initdb = self.program(major, "initdb").args(["--no-sync", "--auth-local=trust", "--auth-host=reject"]);
         self.run(initdb.args(self.inventory.initdb_options(major)).path("--pgdata", directory)).await?;
-        let (tools, mut settings, mut text) = (self.postgres.tools().of(major), self.settings.clone(), String::new());
+        let (tools, mut settings, mut text) = (self.step.tools.of(major), self.settings.clone(), String::new());
         tools.validator().remove_invalid(&tools, &mut settings).await;
         settings.iter().for_each(|(name, value)| files::setting(&mut text, name, value));
         let path = directory.join("postgresql.conf");
@@ -89,11 +90,11 @@ impl Trial<'_> {
             let file = fs::File::options().append(true).open(&path);
             file.and_then(|mut file| file.write_all(text.as_bytes())).map_err(PgError::file("writing", &path))
         };
-        self.postgres.files(append).await
+        self.step.files.run(append).await
     }
 
     fn server<'s>(&'s self, major: PgMajor, directory: &'s Path) -> PrivateServer<'s> {
-        PrivateServer { postgres: self.postgres, marker: self.marker, major, directory, cancel: self.cancel }
+        PrivateServer { step: self.step, marker: self.marker, major, directory }
     }
 
     /// Lets the new version load the cluster's libraries and read its `pg_hba.conf`. Returns the extensions that have
@@ -132,13 +133,13 @@ impl Trial<'_> {
             fs::read(&source).and_then(|rules| fs::write(target, rules)).map_err(PgError::file("copying", &source))?;
             Ok(trust)
         };
-        let trust = self.postgres.files(replace).await?;
+        let trust = self.step.files.run(replace).await?;
         let errors = names(client, HBA_ERRORS).await?;
         if !errors.is_empty() {
             let errors = quote(errors.iter().map(String::as_str));
             return Err(refused(format!("PostgreSQL {} refuses {}: {errors}", self.marker.to, real.display())));
         }
-        self.postgres.files(move |_| fs::write(&own, trust).map_err(PgError::file("writing", &own))).await
+        self.step.files.run(move |_| fs::write(&own, trust).map_err(PgError::file("writing", &own))).await
     }
 
     /// Returns how long `pg_upgrade` took on a copy of the schema.
@@ -149,7 +150,7 @@ impl Trial<'_> {
         self.copy_schema().await?;
         server.stop().await?;
         let begin = mono();
-        self.postgres.pg_upgrade(self.marker, [&old, &new], "", self.cancel).await?;
+        self.step.pg_upgrade(self.marker, [&old, &new], "").await?;
         Ok(mono().since(begin))
     }
 
@@ -158,12 +159,12 @@ impl Trial<'_> {
         let (from, file) = (self.marker.from, self.marker.trial_dir().join("dump"));
         let dump = |name| {
             let options = ["--binary-upgrade", "--no-tablespaces", "--no-sync", "--lock-wait-timeout=30000"];
-            self.postgres.client_program(name).map(|program| program.args(options).path("--file", &file))
+            self.step.client_program(name).map(|program| program.args(options).path("--file", &file))
         };
         // The dump creates every role except the current one.
         let roles =
             dump("pg_dumpall")?.args(["--globals-only", "--no-role-passwords", "--role", &self.inventory.install_user]);
-        self.postgres.run_program(roles, None, self.cancel).await?;
+        self.step.run_program(roles, None).await?;
         self.run(
             self.program(from, "psql")
                 .args(["-Xq", "--set=ON_ERROR_STOP=1", "--dbname=template1"])
@@ -174,7 +175,7 @@ impl Trial<'_> {
             let mut schema = dump("pg_dump")?.args(["--schema-only", "--format=custom"]);
             // `--dbname` would take a name with `=` for a connection string.
             schema.1.env("PGDATABASE", database);
-            self.postgres.run_program(schema, None, self.cancel).await?;
+            self.step.run_program(schema, None).await?;
             let restore = self
                 .program(from, "pg_restore")
                 .args(["--create", "--exit-on-error", "--no-tablespaces", "--dbname"])

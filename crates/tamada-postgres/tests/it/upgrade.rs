@@ -61,10 +61,15 @@ async fn standby(leader: &Node, name: &str) -> Node {
     })
     .await;
     let source = leader.postgres.clone();
-    node.postgres.set_manifest_source(Box::new(move |_, offset| {
+    node.postgres.upgrade().set_manifest_source(Box::new(move |_, offset| {
         let source = source.clone();
         Box::pin(async move {
-            source.manifest_chunk(offset).await.map(Into::into).map_err(|error| FetchError::Refused(error.to_string()))
+            source
+                .upgrade()
+                .manifest_chunk(offset)
+                .await
+                .map(Into::into)
+                .map_err(|error| FetchError::Refused(error.to_string()))
         })
     }));
     node
