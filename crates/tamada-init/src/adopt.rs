@@ -39,7 +39,6 @@ pub use error::AdoptError;
 pub use installation::{Installation, major};
 use postmaster::Postmaster;
 pub use roles::ROLES;
-pub use server::DYNAMIC_FILE;
 use server::Server;
 pub use takeover::Takeover;
 

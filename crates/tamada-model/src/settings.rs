@@ -7,6 +7,9 @@ use std::time::Duration;
 
 use crate::{CrossSite, DcsTimeouts, Document, MemberName, RemoteMember, Secret, Site, Tags, WalBytes};
 
+/// Every agent keeps the dynamic configuration in this file of the data directory, and starts from it.
+pub const DYNAMIC_FILE: &str = "patroni.dynamic.json";
+
 /// This member's identity. Tags, site and addresses follow a reload; the rest is fixed for the life of the process.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Me {

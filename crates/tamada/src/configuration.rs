@@ -12,13 +12,11 @@ use tamada_config::restored::{self, Restored};
 use tamada_config::secrets::{self, Keys, Sealed};
 use tamada_config::{CheckedConfig, Environment, Layers, LoadError, LocalConfig, StartValues, ValidationError};
 use tamada_core::Setup;
-use tamada_model::{Cluster, Document, KeyVersion, Versioned, document};
+use tamada_model::{Cluster, DYNAMIC_FILE, Document, KeyVersion, Versioned, document};
 use tamada_process::disk::ThreadLimit;
 use tokio::sync::watch;
 
 use crate::tls_files;
-
-const CACHE_FILE: &str = "patroni.dynamic.json";
 
 pub struct Configuration {
     /// An invalid value in `/config` has been replaced by the last valid one here.
@@ -270,7 +268,7 @@ impl Configuration {
     }
 
     fn cache_file(&self) -> PathBuf {
-        self.layers.checked.postgres.data_dir.join(CACHE_FILE)
+        self.layers.checked.postgres.data_dir.join(DYNAMIC_FILE)
     }
 
     /// Writes the cache file when the data directory comes into use. A bootstrap leaves none, and a restore an old one.
@@ -308,7 +306,7 @@ fn check_components(checked: &CheckedConfig, running: Option<&CheckedConfig>) ->
 
 /// The dynamic configuration as the last agent cached it in the data directory.
 pub fn read_cache(data_dir: &Path) -> Option<Document> {
-    let file = data_dir.join(CACHE_FILE);
+    let file = data_dir.join(DYNAMIC_FILE);
     tamada_net::privilege::note_settings_from(&file);
     let text = std::fs::read_to_string(file).ok()?;
     serde_json::from_str(&text).ok().filter(|document: &Document| !document.is_empty())

@@ -4,12 +4,12 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use tamada_model::Document;
+use tamada_model::{DYNAMIC_FILE, Document};
 use tamada_process::installed::bin_dirs;
 
 use super::changes::{Changes, Plan};
 use super::postmaster::Postmaster;
-use super::server::{DYNAMIC_FILE, Server};
+use super::server::Server;
 use super::takeover::{PENDING, read_json};
 use super::{AdoptError, old_service, program};
 use crate::cluster::{Cluster, Host, Role};

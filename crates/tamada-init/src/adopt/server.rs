@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
+use tamada_model::DYNAMIC_FILE;
 use tamada_pg_client::hba::line;
 
 use super::postmaster::Postmaster;
@@ -12,8 +13,6 @@ use super::{AdoptError, program, roles};
 use crate::error::Error;
 use crate::system::Account;
 
-/// Every agent keeps the dynamic configuration in this file of the data directory, and starts from it.
-pub const DYNAMIC_FILE: &str = "patroni.dynamic.json";
 const OLDEST: u32 = 13;
 const OTHER_MANAGERS: [&str; 2] = ["repmgr", "pgautofailover"];
 

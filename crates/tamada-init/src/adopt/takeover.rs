@@ -16,14 +16,14 @@ use std::process::{Command, Stdio};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use tamada_model::{Document, PgMajor, PostgresConfig, bin_dir};
+use tamada_model::{DYNAMIC_FILE, Document, PgMajor, PostgresConfig, bin_dir};
 use tamada_net::file;
 use tamada_postgres::RunningServer;
 
 use super::changes::{Changes, Plan};
 use super::debian::{self, Debian, Member};
 use super::postmaster::Postmaster;
-use super::server::{DYNAMIC_FILE, Server};
+use super::server::Server;
 use super::{old_service, program, roles};
 use crate::error::Error;
 

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tamada_model::document::{boolean, truthy};
-use tamada_model::{MemberName, Mono, POSTGRES_PORT, PgMajor, PostgresConfig, RemoteMember, SyncNames};
+use tamada_model::{DYNAMIC_FILE, MemberName, Mono, POSTGRES_PORT, PgMajor, PostgresConfig, RemoteMember, SyncNames};
 use tamada_net::clock::mono;
 use tamada_pg_client::Client;
 use tamada_pg_client::dsn::Dsn;
@@ -23,10 +23,6 @@ const REFUSAL_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A source in synchronous mode unlists a name within this time after a second client has taken it.
 const REACTION_TIME: Duration = Duration::from_secs(120);
-
-/// Patroni and Tamada keep the dynamic configuration in this file. The rewind user may read it.
-const DYNAMIC_CONFIGURATION: &str =
-    "SELECT pg_catalog.convert_from(pg_catalog.pg_read_binary_file('patroni.dynamic.json', 0, 10000000, true), 'UTF8')";
 
 #[derive(Default)]
 pub(crate) struct SourceName {
@@ -188,11 +184,12 @@ impl Postgres {
     async fn is_in_synchronous_mode(&self, host: &str, port: u16) -> Result<Option<bool>, PgError> {
         // Invalid authorization, unknown database, insufficient privilege.
         let is_denial = |sqlstate: &str| ["28", "3D", "42501"].iter().any(|start| sqlstate.starts_with(start));
-        match async {
-            self.0.connector.connect_to(host, port).await?.query_row(DYNAMIC_CONFIGURATION).await.map_err(PgError::from)
-        }
-        .await
-        {
+        // The rewind user may read this file.
+        let query = format!(
+            "SELECT pg_catalog.convert_from(pg_catalog.pg_read_binary_file('{DYNAMIC_FILE}', 0, 10000000, true), 'UTF8')"
+        );
+        let read = async { Ok(self.0.connector.connect_to(host, port).await?.query_row(&query).await?) };
+        match read.await {
             Ok(row) => {
                 self.0.source_name.with(|name| name.sql_has_failed = false);
                 let dynamic: serde_json::Value = serde_json::from_str(&row.text(0)).unwrap_or_default();

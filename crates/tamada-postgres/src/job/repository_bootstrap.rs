@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
-use tamada_model::{CatalogDepth, Document, PostgresConfig, RestorePlan, StoppedRecovery, TAKEOVER_SKIP, Timeline};
+use tamada_model::{
+    CatalogDepth, DYNAMIC_FILE, Document, PostgresConfig, RestorePlan, StoppedRecovery, TAKEOVER_SKIP, Timeline,
+};
 use tamada_process::pasteable;
 
 use super::pitr::reserve_timelines;
@@ -148,10 +150,10 @@ impl RepositoryBootstrap {
 /// would take the cached ones for its own, and `ALTER SYSTEM` would override where the WAL is archived.
 pub(super) fn set_settings_aside(config: &PostgresConfig) -> Result<(), PgError> {
     let read = |name: &str| fs::read_to_string(config.data_dir.join(name)).unwrap_or_default();
-    let cached: Option<Document> = serde_json::from_str(&read(CACHE_FILE)).ok();
+    let cached: Option<Document> = serde_json::from_str(&read(DYNAMIC_FILE)).ok();
     let settings = json!({"configuration": cached, "pg_hba": read("pg_hba.conf")});
     files::write(config, &bootstrap_record::backed_up_settings(config), &settings.to_string())?;
-    files::remove(&config.data_dir.join(CACHE_FILE))?;
+    files::remove(&config.data_dir.join(DYNAMIC_FILE))?;
     let is_kept = |line: &&str| {
         let name = line.split('=').next().unwrap_or_default().trim().to_ascii_lowercase();
         !["archive_mode", "archive_command", "archive_library"].contains(&name.as_str())
@@ -160,7 +162,6 @@ pub(super) fn set_settings_aside(config: &PostgresConfig) -> Result<(), PgError>
     files::write(config, &config.data_dir.join(AUTO_CONF), &kept)
 }
 
-const CACHE_FILE: &str = "patroni.dynamic.json";
 const AUTO_CONF: &str = "postgresql.auto.conf";
 
 fn backed_up_settings(config: &PostgresConfig) -> BackedUpSettings {

@@ -5,7 +5,7 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
-use tamada_model::{PgMajor, PostgresConfig};
+use tamada_model::{DYNAMIC_FILE, PgMajor, PostgresConfig};
 
 use super::staging::STAGING;
 use super::tree;
@@ -19,7 +19,7 @@ const DATA: &str = "PG_VERSION backup_label tablespace_map base global pg_commit
 /// Other files that PostgreSQL, its tools or the agent write into the data directory.
 const STATE: &str = "backup_label.old backup_manifest tablespace_map.old current_logfiles postgresql.auto.conf \
     postmaster.opts postmaster.pid promote recovery.conf recovery.done recovery.signal standby.signal \
-    copy.underway patroni.dynamic.json tamada.origins tamada.post_bootstrap tamada.recovered";
+    copy.underway tamada.origins tamada.post_bootstrap tamada.recovered";
 
 /// Parameters that name a file, with the default if it lies in the data directory.
 const FILE_PARAMETERS: [(&str, Option<&str>); 8] = [
@@ -42,7 +42,7 @@ pub(super) fn is_managed(name: &str) -> bool {
     is_cluster_data(name)
         || STATE.split_whitespace().any(|known| known == name)
         || name.starts_with(".s.PGSQL.")
-        || [STAGING, tree::PARTIAL].contains(&name)
+        || [DYNAMIC_FILE, STAGING, tree::PARTIAL].contains(&name)
 }
 
 pub(crate) fn is_wal(name: &str) -> bool {
