@@ -24,6 +24,7 @@
 mod key;
 pub mod known;
 pub mod lease;
+pub mod name;
 mod operation;
 pub mod txn;
 

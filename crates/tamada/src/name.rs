@@ -6,20 +6,18 @@
 mod agent_id;
 mod claimant;
 mod duplicates;
-mod ownership;
-mod rules;
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tamada_dcs::{Dcs, LockResult, WriteResult};
+use tamada_dcs_lock::name::{Ownership, Sighting, Verdict};
 use tamada_model::{AgentId, Cluster, Member, MemberName, Report};
 use tamada_net::clock::Deadline;
 use tamada_net::{clock, locked};
 
 pub use claimant::{Attempt, Claimant, inspect};
 pub use duplicates::DuplicateLog;
-use ownership::{Ownership, Sighting, Verdict};
 
 /// The name of a running agent.
 #[derive(Clone)]

@@ -8,13 +8,12 @@ use tamada_api::client::Client;
 use tamada_api::server::Listener;
 use tamada_config::CheckedConfig;
 use tamada_dcs::{Dcs, DcsError, WriteResult};
+use tamada_dcs_lock::name::{Expiry, Newcomer, Ownership, ServerRole, has_same_addresses};
 use tamada_fence::data_dirs::patroni_of;
 use tamada_model::{AgentId, Cluster, Code, DcsConfig, Duplicate, Member, MemberName, Mono};
 use tamada_net::clock;
 use tamada_postgres::RunningServer;
 
-use super::ownership::Ownership;
-use super::rules::{Expiry, Newcomer, ServerRole, has_same_addresses};
 use super::{Name, Shared, address, agent_id, duplicates};
 use crate::configuration::Configuration;
 use crate::runtime::FatalError;

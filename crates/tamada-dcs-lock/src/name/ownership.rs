@@ -1,10 +1,10 @@
-//! What a running agent does when the DCS contradicts its claim to its name. No I/O.
+//! What a running agent does when the DCS contradicts its claim to its name.
 
 use std::time::Duration;
 
 use tamada_model::{AgentId, Member, Mono};
 
-use super::rules::has_same_addresses;
+use super::newcomer::has_same_addresses;
 
 pub struct Ownership {
     /// What this agent last published, or tried to.
@@ -84,7 +84,7 @@ impl Ownership {
 mod tests {
     use super::Verdict::{ForeignLock, Lost, Own, Replace};
     use super::*;
-    use crate::name::rules::tests::{TTL, key};
+    use crate::name::newcomer::tests::{TTL, key};
 
     fn at(second: u64) -> Mono {
         Mono::new(Duration::from_secs(second))

@@ -1,4 +1,4 @@
-//! When an agent that starts may take its name. No I/O.
+//! When an agent that starts may take its name.
 
 use std::time::Duration;
 
