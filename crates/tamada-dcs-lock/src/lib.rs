@@ -1,5 +1,5 @@
 //! The leader lock, without I/O: on every DCS, when a vanished lock may be taken ([`known`]); and on a DCS with etcd's
-//! transactions and leases, how it is written.
+//! transactions and leases, how it is written. [`name`] decides which agent the name in the lock stands for.
 //!
 //! An [`Operation`] yields a transaction, takes the response, and yields the next one or its result. The backends for
 //! etcd v3 and the embedded store, and the simulator, only carry the messages.

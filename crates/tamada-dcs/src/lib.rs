@@ -10,6 +10,7 @@ pub mod kv;
 pub mod local_state;
 mod lock;
 mod member_key;
+pub mod name;
 pub mod notify;
 mod outage;
 pub mod port;

@@ -124,8 +124,7 @@ pub struct Renewal {
     pub failsafe: Option<Document>,
 }
 
-/// A key of the cluster that one part of the agent writes for itself. No decision of the core depends on it, and Patroni
-/// ignores it.
+/// A key of the cluster that one part of the agent writes for itself. The core never writes it, and Patroni ignores it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AuxiliaryKey {
     PgBouncer,

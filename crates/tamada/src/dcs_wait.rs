@@ -11,6 +11,7 @@ use tamada_api::server::Listener;
 use tamada_config::CheckedConfig;
 use tamada_core::{HeldLease, REPEAT_EXPLANATION};
 use tamada_dcs::DcsError;
+use tamada_dcs::name::Name;
 use tamada_diagnose::ForeignData;
 use tamada_fence::data_dirs::patroni_of;
 use tamada_fence::orphaned_primary;
@@ -23,7 +24,7 @@ use tamada_services::dcs::{self, OpenDcs};
 use tamada_services::vip;
 
 use crate::configuration::Configuration;
-use crate::name::{Attempt, Claimant, Name};
+use crate::name::{Attempt, Claimant};
 use crate::roster::removal::{self, Admission};
 use crate::runtime::FatalError;
 use crate::signals::{Signal, Signals};

@@ -9,6 +9,8 @@ use futures_util::future::OptionFuture;
 use tamada_api::client::Client;
 use tamada_core::types::status_message::NO_ACTION;
 use tamada_core::{Command, DcsWrite, Effect, Event, Exit, JobId, Note, NoteLevel, RequestId, WriteOutcome};
+use tamada_dcs::name::Name;
+use tamada_dcs::name::duplicates::DuplicateLog;
 use tamada_dcs::{Dcs, Grant, Renewal, WriteResult};
 use tamada_fence::guard::GuardController;
 use tamada_fence::watchdog::Watchdog;
@@ -30,7 +32,6 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 use crate::detach::{RecoveryChanges, await_or_detach};
 use crate::gather;
-use crate::name::{DuplicateLog, Name};
 
 /// How long an HA cycle waits for a command, at most.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(2);

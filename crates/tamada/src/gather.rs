@@ -8,6 +8,7 @@ use std::time::Duration;
 use tamada_api::client::Client;
 use tamada_core::{CompareWith, Event, Fact, FailsafeAcks, Gathered, PeerQuery};
 use tamada_dcs::Dcs;
+use tamada_dcs::name::Name;
 use tamada_model::{
     Cluster, Divergence, Live, MemberName, PeerResponse, PostgresFacts, ReadError, RecoveryMatch, Report, Role,
     Timeline, Upstream,
@@ -23,7 +24,6 @@ use tamada_wire::backup_tasks::BackupTasks;
 use tokio::sync::watch;
 
 use crate::detach::await_or_detach;
-use crate::name::Name;
 
 /// For the divergence check against the leader. A leader that has just failed does not respond, and a standby that
 /// waited for it would miss the leader race. A slower check completes in the background.

@@ -1,148 +1,161 @@
-//! Makes sure that at most one agent acts under a member name. See `docs/operate/member-names.md`.
-//!
-//! The leader lock holds only a name, so the member key decides which agent that name stands for. An agent gets the key
-//! before its first HA cycle ([`Claimant`]), and shuts down when it finds another agent in it ([`Name`]).
+//! Gets the member key for an agent that is starting, by the rules of [`tamada_dcs_lock::name`].
 
 mod agent_id;
-mod claimant;
-mod duplicates;
 
-use std::sync::{Arc, Mutex};
+use std::path::Path;
 use std::time::Duration;
 
-use tamada_dcs::{Dcs, LockResult, WriteResult};
-use tamada_dcs_lock::name::{Ownership, Sighting, Verdict};
-use tamada_model::{AgentId, Cluster, Member, MemberName, Report};
-use tamada_net::clock::Deadline;
-use tamada_net::{clock, locked};
+use tamada_api::client::Client;
+use tamada_api::server::Listener;
+use tamada_config::CheckedConfig;
+use tamada_dcs::name::{Name, duplicates};
+use tamada_dcs::{Dcs, DcsError, WriteResult};
+use tamada_dcs_lock::name::{self as rules, Expiry, Namesake, Next, ServerRole, address};
+use tamada_fence::data_dirs::patroni_of;
+use tamada_model::{Cluster, Code, DcsConfig, Duplicate, Member, MemberName};
+use tamada_net::clock;
+use tamada_postgres::RunningServer;
 
-pub use claimant::{Attempt, Claimant, inspect};
-pub use duplicates::DuplicateLog;
+use crate::configuration::Configuration;
+use crate::runtime::FatalError;
 
-/// The name of a running agent.
-#[derive(Clone)]
-pub struct Name(Arc<Shared>);
+/// How long the agent waits for a response from a running member that has the same name.
+const LIVENESS_TIMEOUT: Duration = Duration::from_secs(3);
+/// Only a few small files are read, so a file system that takes longer is considered hung.
+const INSPECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-struct Shared {
-    name: MemberName,
-    agent: AgentId,
-    may_be_outdated: bool,
-    ownership: Mutex<Ownership>,
-    /// Each write of the member key holds this lock for reading.
-    is_deleted: tokio::sync::RwLock<bool>,
+pub struct Claimant {
+    rules: rules::Claimant,
+    /// Asks whether another agent runs under this name.
+    client: Client,
 }
 
-impl Name {
-    pub fn agent(&self) -> AgentId {
-        self.0.agent
+pub enum Attempt {
+    /// The REST API's port is bound first, so that an agent that cannot start publishes nothing.
+    Claimed(Name, Listener),
+    /// Another agent may be alive under this name. The text says what this agent waits for.
+    Waiting {
+        message: String,
+        /// An earlier agent has left a primary running.
+        has_primary: bool,
+    },
+    /// The key has changed since it was read.
+    Outdated,
+    Unreachable(String),
+}
+
+impl Claimant {
+    pub async fn new(checked: &CheckedConfig) -> Result<Self, FatalError> {
+        let agent = inspect(&checked.postgres.data_dir, agent_id::new).await?;
+        Ok(Self { rules: rules::Claimant::new(agent), client: Client::for_agent(&checked.ctl) })
     }
 
-    /// Whether another agent has lately had this name, and may have confirmed commits that this data lacks.
-    pub fn may_be_outdated(&self) -> bool {
-        self.0.may_be_outdated
+    pub fn reconfigure(&self, checked: &CheckedConfig) {
+        self.client.configure(&checked.ctl);
     }
 
-    /// The message for the operator, if another agent has taken the name.
-    pub fn loss(&self) -> Option<String> {
-        let ownership = locked(&self.0.ownership);
-        let (name, owner) = (&self.0.name, address(ownership.lost_to.as_ref()?));
-        let own = address(&ownership.record);
-        Some(format!("the agent at {owner} has taken the name {name} from this agent at {own}, which therefore exits"))
-    }
-
-    /// Lets the other members report both agents.
-    pub async fn record_loss(&self, dcs: &dyn Dcs) {
-        let (own, owner) = {
-            let ownership = locked(&self.0.ownership);
-            (ownership.record.clone(), ownership.lost_to.clone())
-        };
-        if let Some(owner) = owner {
-            duplicates::record(dcs, &self.0.name, self.0.agent, address(&own), address(&owner)).await;
-        }
-    }
-
-    /// Writes the member key.
-    pub async fn publish(&self, dcs: &dyn Dcs, record: Member, timeout: Duration) -> WriteResult {
-        locked(&self.0.ownership).record = Member { agent: Some(self.0.agent), ..record };
-        self.confirm(dcs, timeout).await
-    }
-
-    /// Writes the member key for the last time, so that this host need not wait for its expiry after a reboot.
-    pub async fn publish_exit(&self, dcs: &dyn Dcs, record: Member, timeout: Duration) -> WriteResult {
-        locked(&self.0.ownership).record = Member { agent: Some(self.0.agent.exited()), ..record };
-        self.confirm(dcs, timeout).await
-    }
-
-    /// Deletes the member key for good. A write that is under way ends first, or it would create the key again.
-    pub async fn delete_key(&self, dcs: &dyn Dcs, timeout: Duration) -> WriteResult {
-        *self.0.is_deleted.write().await = true;
-        dcs.delete_member(timeout).await
-    }
-
-    /// `Done` if the member key is this agent's. That needs no request unless the key may have changed or expired.
-    async fn confirm(&self, dcs: &dyn Dcs, timeout: Duration) -> WriteResult {
-        let is_deleted = self.0.is_deleted.read().await;
-        let write = {
-            let ownership = locked(&self.0.ownership);
-            (ownership.lost_to.is_none() && !*is_deleted).then(|| (ownership.record.clone(), ownership.replaces))
-        };
-        let Some((record, replaces)) = write else { return WriteResult::Conflict };
-        let result = dcs.take_member(&record, replaces, timeout).await;
-        if let (WriteResult::Done(_), mut ownership) = (&result, locked(&self.0.ownership))
-            && ownership.replaces == replaces
-        {
-            ownership.replaces = Some(self.0.agent);
-        }
-        result
-    }
-
-    /// Runs a write that gets the lock. The lock counts only if the member key is still this agent's: the key may have
-    /// expired since the last read, for example while the host was suspended.
-    pub async fn lock(&self, dcs: &dyn Dcs, timeout: Duration, write: impl Future<Output = LockResult>) -> LockResult {
-        let deadline = Deadline::after(timeout);
-        let result = write.await;
-        if let WriteResult::Done(_) | WriteResult::Indeterminate(_) = result {
-            locked(&self.0.ownership).lock_written();
-        }
-        let WriteResult::Done(grant) = result else { return result };
-        match self.confirm(dcs, deadline.left()).await {
-            WriteResult::Done(_) => WriteResult::Done(grant),
-            WriteResult::Conflict => WriteResult::Conflict,
-            WriteResult::Indeterminate(reason) => WriteResult::Indeterminate(reason),
-            WriteResult::Failed(error) => WriteResult::Indeterminate(error.to_string()),
-        }
-    }
-
-    /// Fails unless this member's name in `cluster` stands for this agent, so that the core never takes another agent's
-    /// lock for its own.
-    pub async fn check(&self, dcs: &dyn Dcs, cluster: &Cluster, own: &Report, timeout: Duration) -> Result<(), String> {
-        let (name, now) = (&self.0.name, clock::now().mono);
-        let verdict = locked(&self.0.ownership).check(Sighting {
-            key: cluster.member(name),
-            is_lock_in_name: cluster.leader_name() == Some(name),
-            has_lease: own.lease_until.is_some_and(|end| now < end),
-            now,
-            ttl: own.ttl,
-        });
-        match verdict {
-            Verdict::Own => Ok(()),
-            Verdict::Lost => Err(self.loss().unwrap_or_default()),
-            Verdict::ForeignLock => Err(format!(
-                "the leader lock has the name {name}, but this agent has no lease for it; waiting for it to expire"
-            )),
-            Verdict::Replace => {
-                tracing::warn!("the member key of {name} is another agent's (was the DCS restored?); replacing it");
-                match self.confirm(dcs, timeout).await {
-                    WriteResult::Done(_) => Ok(()),
-                    WriteResult::Conflict => Err(format!("another agent is writing the member key of {name}")),
-                    WriteResult::Indeterminate(reason) => Err(reason),
-                    WriteResult::Failed(error) => Err(error.to_string()),
-                }
+    /// Fails if another agent answers under this name. `limit` shortens the timeout of a request.
+    pub async fn attempt(
+        &mut self,
+        dcs: &dyn Dcs,
+        cluster: &Cluster,
+        configuration: &Configuration,
+        limit: impl Fn(Duration) -> Duration,
+    ) -> Result<Attempt, FatalError> {
+        let checked = configuration.checked();
+        let (name, ttl) = (&checked.me.name, checked.settings.ttl);
+        let (agent, own, read_at) = (self.rules.agent(), configuration.setup().member_record(), clock::now());
+        let server = inspect(&checked.postgres.data_dir, RunningServer::find).await?;
+        let server = server.filter(|server| server.was_started_by_an_agent || checked.settings.pause);
+        let server = server.map(|server| if server.is_standby { ServerRole::Standby } else { ServerRole::Primary });
+        if let Some(url) = running_namesake(&self.client, checked, cluster, limit(LIVENESS_TIMEOUT)).await {
+            // A Patroni on this data directory is this member before its migration, and no second host.
+            if patroni_of(&checked.postgres.data_dir).is_none() {
+                duplicates::record(dcs, name, agent, address(&own), url).await;
+                tracing::info!("Why: the agent at {url} answers under the same name [{}]", Code::DuplicateName);
+                tracing::info!("Hint: {}", Duplicate::HINT);
             }
+            return Err(FatalError::new(format!("Can't start; there is already a node named '{name}' running")));
+        }
+        let (record, expiry) = (own.clone(), expiry(&checked.dcs));
+        let claim = match self.rules.next(rules::Attempt { name, record, cluster, read_at, server, ttl, expiry }) {
+            Next::Claim(claim) => claim,
+            Next::Wait { is_overdue, refused_by } => {
+                if let Some(owner) = refused_by {
+                    duplicates::record(dcs, name, agent, address(&own), address(owner)).await;
+                }
+                let message = wait_message(name, cluster.member(name), ttl, is_overdue);
+                return Ok(Attempt::Waiting { message, has_primary: server == Some(ServerRole::Primary) });
+            }
+        };
+        let listener = Listener::bind(&checked.restapi).map_err(FatalError::new)?;
+        Ok(match Name::claim(dcs, name.clone(), claim, limit(checked.settings.retry_timeout)).await {
+            WriteResult::Done(claimed) => {
+                duplicates::withdraw(dcs, cluster, name, agent).await;
+                Attempt::Claimed(claimed, listener)
+            }
+            WriteResult::Conflict => Attempt::Outdated,
+            WriteResult::Indeterminate(reason) => Attempt::Unreachable(reason),
+            WriteResult::Failed(DcsError::Unreachable(reason) | DcsError::Refused(reason)) => {
+                Attempt::Unreachable(reason.text)
+            }
+        })
+    }
+}
+
+/// Reads the data directory on another thread, because its disk may hang.
+pub async fn inspect<T: Send + 'static>(data_dir: &Path, read: fn(&Path) -> T) -> Result<T, FatalError> {
+    let path = data_dir.to_owned();
+    let result = tokio::time::timeout(INSPECT_TIMEOUT, tokio::task::spawn_blocking(move || read(&path))).await;
+    let hung = |_| FatalError::new(format!("the data directory {} does not respond", data_dir.display()));
+    result.map_err(hung)?.map_err(FatalError::new)
+}
+
+/// The `api_url` of another agent that answers under this name.
+async fn running_namesake<'c>(
+    client: &Client,
+    checked: &CheckedConfig,
+    cluster: &'c Cluster,
+    timeout: Duration,
+) -> Option<&'c str> {
+    let me = &checked.me;
+    match Namesake::of(&me.name, cluster)? {
+        Namesake::Owner(url) => {
+            let liveness = format!("{}/liveness", url.trim_end_matches("/patroni"));
+            client.get(&liveness, timeout).await.is_ok().then_some(url)
+        }
+        Namesake::InFailsafe(url) => {
+            let status = tamada_wire::json::object(client.get(url, timeout).await.ok()?.body.as_ref())?;
+            let identity = status.get("patroni")?;
+            (identity["name"] == me.name.as_str() && identity["scope"] == me.scope).then_some(url)
         }
     }
 }
 
-fn address(member: &Member) -> &str {
-    member.api_url.as_deref().unwrap_or("an unknown address")
+fn wait_message(name: &MemberName, owner: Option<&Member>, ttl: Duration, is_overdue: bool) -> String {
+    let holder =
+        owner.map_or("the holder of the leader lock".to_owned(), |key| format!("the agent at {}", address(key)));
+    match is_overdue {
+        false => format!(
+            "the name {name} belongs to {holder}, which may be this host before a reboot, or a clone; waiting for its \
+             lease to end (ttl is {} s)",
+            ttl.as_secs_f64()
+        ),
+        true => format!(
+            "the name {name} still belongs to {holder}, which does not answer; stop that agent or rename this one, or if \
+             there is no such agent, delete the key members/{name}"
+        ),
+    }
+}
+
+fn expiry(dcs: &DcsConfig) -> Expiry {
+    match dcs {
+        DcsConfig::Etcd2(_) => Expiry::Ttl,
+        DcsConfig::Kubernetes(_) => Expiry::Never,
+        DcsConfig::Etcd3(_)
+        | DcsConfig::Raft(_)
+        | DcsConfig::Consul(_)
+        | DcsConfig::ZooKeeper(_)
+        | DcsConfig::Exhibitor(_) => Expiry::Session,
+    }
 }

@@ -2,17 +2,27 @@
 
 use std::time::Duration;
 
-use tamada_model::{AgentId, Member, Mono};
+use tamada_model::{AgentId, Cluster, Member, MemberName, Mono, Report};
 
+use super::address;
 use super::newcomer::has_same_addresses;
 
-pub struct Ownership {
-    /// What this agent last published, or tried to.
+/// A write of the member key. It is a conflict if the key is neither the record's agent's nor that of `replaces`.
+#[derive(Clone, Debug)]
+pub struct KeyWrite {
     pub record: Member,
-    /// The agent whose key this agent may overwrite: its predecessor until a write has succeeded, and then itself.
     pub replaces: Option<AgentId>,
+}
+
+#[derive(Clone, Debug)]
+pub struct Ownership {
+    agent: AgentId,
+    /// What this agent last published, or tried to.
+    record: Member,
+    /// The agent whose key this agent may overwrite: its predecessor until a write has succeeded, and then itself.
+    replaces: Option<AgentId>,
     /// The key of the agent that has taken the name. This agent never takes it back.
-    pub lost_to: Option<Member>,
+    lost_to: Option<Member>,
     /// When this agent last found the key of another agent, and replaced it.
     replaced_at: Option<Mono>,
     /// When the member key was last found to have disappeared. Another agent may have used the name and the lock then.
@@ -31,6 +41,20 @@ pub struct Sighting<'a> {
     pub ttl: Duration,
 }
 
+impl<'a> Sighting<'a> {
+    /// `own` is the agent's last report.
+    pub fn new(cluster: &'a Cluster, own: &Report, now: Mono) -> Self {
+        Self {
+            key: cluster.member(&own.name),
+            is_lock_in_name: cluster.leader_name() == Some(&own.name),
+            has_lease: own.lease_until.is_some_and(|end| now < end),
+            now,
+            ttl: own.ttl,
+        }
+    }
+}
+
+/// The core may use a read only if the name in it is this agent's, or it could take another agent's lock for its own.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Verdict {
     Own,
@@ -43,11 +67,48 @@ pub enum Verdict {
 
 impl Ownership {
     /// `vacant_at` is the present time if the name was free when it was claimed.
-    pub fn new(record: Member, replaces: Option<AgentId>, vacant_at: Option<Mono>) -> Self {
-        Self { record, replaces, lost_to: None, replaced_at: None, vacant_at, was_absent: vacant_at.is_some() }
+    pub(super) fn new(agent: AgentId, KeyWrite { record, replaces }: KeyWrite, vacant_at: Option<Mono>) -> Self {
+        Self { agent, record, replaces, lost_to: None, replaced_at: None, vacant_at, was_absent: vacant_at.is_some() }
     }
 
-    /// This agent has got the lock, or its request may still do so.
+    pub fn agent(&self) -> AgentId {
+        self.agent
+    }
+
+    pub fn set_record(&mut self, record: Member) {
+        self.record = Member { agent: Some(self.agent), ..record };
+    }
+
+    /// The record of an agent that exits, so that this host need not wait for the key's expiry after a reboot.
+    pub fn set_last_record(&mut self, record: Member) {
+        self.record = Member { agent: Some(self.agent.exited()), ..record };
+    }
+
+    /// The write that publishes the record, and shows that the key is this agent's. `None` if the name is lost.
+    pub fn key_write(&self) -> Option<KeyWrite> {
+        self.lost_to.is_none().then(|| KeyWrite { record: self.record.clone(), replaces: self.replaces })
+    }
+
+    /// That write has succeeded. A read may have found another key to replace meanwhile.
+    pub fn key_written(&mut self, write: &KeyWrite) {
+        if self.replaces == write.replaces {
+            self.replaces = Some(self.agent);
+        }
+    }
+
+    /// The addresses of this agent and of the one that has taken the name.
+    pub fn rivals(&self) -> Option<(&str, &str)> {
+        Some((address(&self.record), address(self.lost_to.as_ref()?)))
+    }
+
+    /// The message for the operator, if another agent has taken the name.
+    pub fn loss(&self, name: &MemberName) -> Option<String> {
+        let (own, owner) = self.rivals()?;
+        Some(format!("the agent at {owner} has taken the name {name} from this agent at {own}, which therefore exits"))
+    }
+
+    /// This agent has got the lock, or its request may still do so. The lock counts only after [`Self::key_write`] has
+    /// succeeded: the key may have expired since the last read, for example while the host was suspended.
     pub fn lock_written(&mut self) {
         self.vacant_at = None;
     }
@@ -108,7 +169,8 @@ mod tests {
             ("a lock without a key", false, vec![(0, None, true, false, ForeignLock), (60, None, true, false, Own)]),
         ] {
             let record = key("a", Some(1));
-            let mut ownership = Ownership::new(record.clone(), record.agent, was_vacant.then_some(at(0)));
+            let claim = KeyWrite { record: record.clone(), replaces: record.agent };
+            let mut ownership = Ownership::new(record.agent.unwrap(), claim, was_vacant.then_some(at(0)));
             for (second, key, is_lock_in_name, has_lease, expected) in reads {
                 let seen = Sighting { key, is_lock_in_name, has_lease, now: at(second), ttl: TTL };
                 assert_eq!(ownership.check(seen), expected, "{case}, at {second}");

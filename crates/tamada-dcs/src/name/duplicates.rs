@@ -3,30 +3,23 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use tamada_dcs::{AuxiliaryKey, Dcs};
+use tamada_dcs_lock::name::with_refusal;
 use tamada_model::{AgentId, Cluster, Code, Duplicate, MemberName};
 use tamada_net::clock;
 use tamada_wire::keys::{duplicates_json, parse_duplicates};
 
+use crate::{AuxiliaryKey, Dcs};
+
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// A refused agent tries again every few seconds, and rewrites its entry less often.
-const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
-const MAX_ENTRIES: usize = 16;
 
 /// A failure is logged by the DCS client. The agent's next attempt to start repeats the write.
 pub async fn record(dcs: &dyn Dcs, name: &MemberName, agent: AgentId, api_url: &str, owner_api_url: &str) {
     let Ok(key) = dcs.read_auxiliary(AuxiliaryKey::Duplicates, TIMEOUT).await else { return };
-    let now = clock::now().wall;
-    let mut entries = key.as_ref().map(|key| parse_duplicates(key.value.as_bytes())).unwrap_or_default();
-    let is_own = |entry: &Duplicate| entry.agent.instance == agent.instance;
-    if entries.iter().any(|entry| is_own(entry) && entry.name == *name && entry.age(now) < REFRESH_INTERVAL) {
-        return;
-    }
-    entries.retain(|entry| !is_own(entry) && entry.age(now) < Duplicate::REPORTED_FOR);
-    entries.truncate(MAX_ENTRIES - 1);
+    let entries = key.as_ref().map(|key| parse_duplicates(key.value.as_bytes())).unwrap_or_default();
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned();
     let (api_url, owner_api_url) = (api_url.to_owned(), owner_api_url.to_owned());
-    entries.insert(0, Duplicate { name: name.clone(), agent, host, api_url, owner_api_url, seen_at: now });
+    let refused = Duplicate { name: name.clone(), agent, host, api_url, owner_api_url, seen_at: clock::now().wall };
+    let Some(entries) = with_refusal(entries, refused) else { return };
     let version = key.as_ref().map(|key| &key.version);
     dcs.set_auxiliary(AuxiliaryKey::Duplicates, duplicates_json(&entries), version, TIMEOUT).await;
 }
