@@ -12,6 +12,7 @@
 //! it happens outside the cycle.
 
 mod arm;
+mod departure;
 mod event;
 mod failsafe;
 mod fast_failover;
@@ -44,7 +45,7 @@ use crate::types::action::{DcsWrite, WriteOutcome};
 use crate::types::decision::{Decision, Exit, Fact, Note, Reason, Step};
 use crate::types::lease::HeldLease;
 use crate::types::state::sync_proof::Proof;
-use crate::types::state::{AgentState, CheckpointAfterPromote};
+use crate::types::state::{AgentState, CheckpointAfterPromote, Departure};
 use crate::types::view::{DcsRead, Gathered, Observation, View};
 
 use jobs::RunningJob;
@@ -55,6 +56,7 @@ use recheck::Recheck;
 use report::LastRead;
 
 pub use arm::Arm;
+pub use departure::LastKeyWrite;
 pub use event::{Effect, Event, JobId, RequestId, Setup};
 pub use fast_failover::ISOLATED_LEASE;
 pub use log_filter::REPEAT_EXPLANATION;
@@ -277,10 +279,8 @@ impl Agent {
                 self.state.watchdog = state;
                 self.cycle.requested = true;
             }
-            Event::Shutdown => {
-                self.state.exit.shutting_down = true;
-                self.cycle.requested = true;
-            }
+            Event::Shutdown => self.depart(Departure::Signal),
+            Event::NameLost(message) => self.on_name_lost(message, &mut effects),
         }
         self.limit_isolated_lease();
         self.give_up_ending_lease(now, &mut effects);
@@ -394,6 +394,7 @@ impl Agent {
         now: Now,
         effects: &mut Vec<Effect>,
     ) {
+        let cluster = self.check_name(&postgres, effects).and(cluster);
         if self.cycle.observation_stale {
             return self.observe(now, effects);
         }
@@ -410,6 +411,7 @@ impl Agent {
                 }
                 self.dcs.last_read =
                     Some(LastRead { cluster: fact.clone(), requested_at: sent_at, received_at: now.wall });
+                self.track_removal(&fact);
                 let was_unreachable = self.dcs.unreachable_since.take().is_some();
                 self.update_failsafe_members(&fact, was_unreachable || was_long_ago, now);
                 let fact = self.apply_failsafe_grant(fact, sent_at, now);

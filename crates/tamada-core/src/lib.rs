@@ -28,7 +28,7 @@ mod cases;
 mod layers;
 
 pub use agent::plan::Plan;
-pub use agent::{Agent, Arm, Effect, Event, ISOLATED_LEASE, JobId, REPEAT_EXPLANATION, RequestId, Setup};
+pub use agent::{Agent, Arm, Effect, Event, ISOLATED_LEASE, JobId, LastKeyWrite, REPEAT_EXPLANATION, RequestId, Setup};
 pub use rules::pitr::requests::{PitrRefusal, next_pitr};
 pub use rules::upgrade::requests::{UpgradeRefusal, next_upgrade};
 pub use situations::classify::{Situation, situation};
@@ -40,5 +40,5 @@ pub use types::failsafe::{FailsafeAcks, FailsafeQuery};
 pub use types::fast_failover::FastFailoverStep;
 pub use types::fencing::{GuardState, WatchdogState};
 pub use types::lease::{GrantedTtl, Grantor, HeldLease};
-pub use types::state::{AgentState, StateUpdate};
+pub use types::state::{AgentState, Departure, StateUpdate};
 pub use types::view::{CompareWith, DcsRead, Gathered, JobView, Observation, PeerQuery, View};

@@ -175,8 +175,8 @@ fn assemble(
     backups::start(&context, executor.claim.agent());
     let restores = backups::restore::start(&executor.postgres, configuration.layers());
     let roster = roster::maintain(executor.dcs.clone(), configuration.layers());
-    let (events, requests, joined_at) = (event_inbox, request_inbox, Default::default());
-    let driver = Driver { agent, executor, events, requests, restores, configuration, restapi, roster, joined_at, log };
+    let (events, requests) = (event_inbox, request_inbox);
+    let driver = Driver { agent, executor, events, requests, restores, configuration, restapi, roster, log };
     Ok((driver, dcs.embedded))
 }
 

@@ -6,9 +6,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_core::{Agent, Event, Exit, RequestId};
+use tamada_core::{Agent, Departure, Event, Exit, LastKeyWrite, RequestId};
 use tamada_log as log;
-use tamada_model::{Cluster, Code, Duplicate, LogConfig, Request, RestApiConfig};
+use tamada_model::{Cluster, LogConfig, PostgresFacts, Request, RestApiConfig};
 use tamada_net::clock;
 use tamada_process::systemd;
 use tamada_services::backups::restore::Handover;
@@ -32,7 +32,6 @@ pub struct Driver {
     pub restapi: watch::Sender<Arc<RestApiConfig>>,
     /// For the task that keeps the roster.
     pub roster: watch::Sender<Arc<Cluster>>,
-    pub joined_at: removal::JoinedAt,
     pub log: log::Handle,
 }
 
@@ -98,17 +97,10 @@ impl Driver {
     fn event(&mut self, event: Event) -> Option<Exit> {
         match &event {
             Event::Observed { cluster, postgres, .. } => {
-                if let Some(exit) = self.yield_lost_name(postgres.may_be_writable()) {
-                    return Some(exit);
-                }
                 self.executor.dcs_is_readable = cluster.is_ok();
                 if let Ok(cluster) = cluster {
                     self.executor.slow_comparisons.observe(cluster, postgres);
-                    let cluster = cluster.clone();
-                    if let Some(exit) = self
-                        .update_from_cluster(&cluster, postgres.may_be_writable())
-                        .or_else(|| self.leave_if_removed())
-                    {
+                    if let Some(exit) = self.update_from_cluster(cluster, postgres) {
                         return Some(exit);
                     }
                     self.configuration.keep_cached(postgres.probe.live().is_some() && self.executor.running.is_empty());
@@ -117,8 +109,9 @@ impl Driver {
             Event::TtlGranted(ttl) => self.executor.watchdog.set_granted_ttl(*ttl),
             Event::JobEnded { id, .. } => self.executor.job_ended(*id),
             Event::TaskEnded { id, .. } => drop(self.executor.running.remove(id)),
-            Event::Shutdown => drop(self.executor.shutdown.send_replace(true)),
             Event::Wake
+            | Event::Shutdown
+            | Event::NameLost(_)
             | Event::Tick
             | Event::Gathered(_)
             | Event::WriteDone(_)
@@ -135,29 +128,13 @@ impl Driver {
         self.handle(event)
     }
 
-    /// Shuts down if another agent has taken this member's name. A primary is stopped at once, because that agent may
-    /// take the lock over and start its own.
-    fn yield_lost_name(&mut self, is_writable: bool) -> Option<Exit> {
-        let loss = self.executor.claim.loss()?;
-        if is_writable && !self.executor.paused {
-            self.executor.postgres.stop_now();
+    /// Tells the other tasks, once, that the core has begun to depart.
+    fn announce_departure(&self) {
+        let Some(departure) = self.agent.state().exit.departure.as_ref() else { return };
+        let is_new = self.executor.shutdown.send_if_modified(|is_known| !std::mem::replace(is_known, true));
+        if is_new && let Departure::Removed(record) = departure {
+            removal::log(record, self.configuration.checked());
         }
-        if *self.executor.shutdown.borrow() {
-            return None;
-        }
-        tracing::error!("{loss} [{}]", Code::DuplicateName);
-        tracing::info!("Hint: {}", Duplicate::HINT);
-        self.event(Event::Shutdown)
-    }
-
-    /// In a pause the agent would leave PostgreSQL running, so it waits for the end of the pause.
-    fn leave_if_removed(&mut self) -> Option<Exit> {
-        let removal = self.joined_at.due(&self.executor.cluster, &self.executor.name)?;
-        if self.executor.paused || *self.executor.shutdown.borrow() {
-            return None;
-        }
-        removal::log(removal, self.configuration.checked());
-        self.event(Event::Shutdown)
     }
 
     /// After a panic the agent's state cannot be trusted, so it must not leave a primary running.
@@ -175,11 +152,11 @@ impl Driver {
             self.executor.panicked.notify_one();
             return None;
         };
+        self.announce_departure();
         let is_stale = self.executor.staleness.borrow().is_some();
         self.executor.vips.update(&self.agent, is_stale);
         let mut exit = None;
-        for mut effect in effects {
-            removal::apply_to(&mut effect, &self.executor.cluster, &self.executor.name);
+        for effect in effects {
             exit = self.executor.execute(effect).or(exit);
         }
         if self.agent.is_idle() {
@@ -189,14 +166,13 @@ impl Driver {
     }
 
     /// Applies the dynamic configuration of a cluster that was just read, before the core decides anything.
-    fn update_from_cluster(&mut self, cluster: &Arc<Cluster>, is_writable: bool) -> Option<Exit> {
+    fn update_from_cluster(&mut self, cluster: &Arc<Cluster>, postgres: &PostgresFacts) -> Option<Exit> {
         self.executor.cluster = cluster.clone();
         self.roster.send_replace(cluster.clone());
         self.executor.postgres.record_members(cluster, self.configuration.checked().settings.ttl);
         self.executor.duplicates.update(cluster);
         self.executor.metrics.cluster_read(cluster, &self.executor.name);
-        // A reload that cleared `synchronous_standby_names` would acknowledge the commits that wait on this server.
-        if is_writable && cluster.is_revoked(&self.executor.name) && !self.executor.paused {
+        if !self.agent.may_reconfigure(cluster, postgres) {
             return None;
         }
         if self.configuration.update_secrets(cluster) == Change::Changed
@@ -358,20 +334,15 @@ impl Driver {
         });
     }
 
-    /// Writes PostgreSQL's final state to the member key, which then expires with this member's lease. A removed
-    /// member deletes its key.
     async fn publish_final_state(&mut self) {
         systemd::notify_stopping();
-        if self.joined_at.due(&self.executor.cluster, &self.executor.name).is_some()
-            && self.executor.claim.loss().is_none()
-        {
-            self.executor.claim.delete_key(&*self.executor.dcs, self.agent.settings().retry_timeout).await;
-            return;
+        let (claim, dcs) = (&self.executor.claim, &*self.executor.dcs);
+        // After a failure the key expires with this member's lease.
+        match self.agent.last_key_write() {
+            Some(LastKeyWrite::Publish(record)) => drop(claim.publish_exit(dcs, record, Duration::from_secs(1)).await),
+            Some(LastKeyWrite::Delete) => drop(claim.delete_key(dcs, self.agent.settings().retry_timeout).await),
+            None => {}
         }
-        let Some(record) = self.agent.final_member_record() else {
-            return;
-        };
-        let _ = self.executor.claim.publish_exit(&*self.executor.dcs, record, Duration::from_secs(1)).await;
     }
 }
 

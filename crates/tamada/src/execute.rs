@@ -88,6 +88,10 @@ impl Executor {
                     let observed =
                         gather::observe(read, &postgres, &reports, &metrics, timeout, leader_timeline, cancelled).await;
                     report_granted_ttl(&events, dcs.granted_ttl()).await;
+                    if let Some(message) = claim.loss() {
+                        // The receiver is gone only when the process is about to end.
+                        let _ = events.send(Event::NameLost(message)).await;
+                    }
                     observed
                 });
             }
@@ -455,7 +459,6 @@ async fn write_to_dcs(
         grant.version
     };
     let result = match write {
-        _ if claim.loss().is_some() => WriteResult::Conflict,
         DcsWrite::Acquire => claim.lock(dcs, timeout, dcs.acquire_leader(timeout)).await.map(record),
         DcsWrite::Renew { status, failsafe } => {
             let failsafe = failsafe.as_ref().map(failsafe_document);

@@ -75,6 +75,9 @@ pub enum Event {
     /// The hosts of the last [`Effect::Watch`] that do not answer. It replaces the previous set.
     Silent(BTreeSet<MemberName>),
     Shutdown,
+    /// Another agent has taken this member's name, as the message says. The driver sends it before the observation
+    /// whose read has shown that.
+    NameLost(String),
 }
 
 /// An output of the agent. The driver carries out effects in the order in which they are returned.

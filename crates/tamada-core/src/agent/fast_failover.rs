@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use tamada_model::{Cluster, Job, JobEnd, MemberName, Now};
+use tamada_model::{Cluster, Job, JobEnd, MemberName, Now, PostgresFacts};
 
 use crate::rules::fast_failover::watched_hosts;
 use crate::types::decision::Note;
@@ -22,6 +22,14 @@ pub(super) const URGENT_RETRY: Duration = Duration::from_millis(10);
 pub(super) const URGENT_READ: Duration = Duration::from_millis(250);
 
 impl Agent {
+    /// Whether the driver may apply the configuration and the secrets in this observation before it passes that on.
+    ///
+    /// A replaced primary keeps its configuration until it has stopped. A reload that cleared
+    /// `synchronous_standby_names` would acknowledge the commits that wait on it, which the new leader lacks.
+    pub fn may_reconfigure(&self, cluster: &Cluster, postgres: &PostgresFacts) -> bool {
+        !(cluster.is_revoked(&self.setup.me.name) && postgres.may_be_writable()) || self.setup.settings.pause
+    }
+
     pub(super) fn on_silent(&mut self, names: &BTreeSet<MemberName>, now: Now, effects: &mut Vec<Effect>) {
         let state = &mut self.state.fast_failover;
         state.silent.retain(|name, _| names.contains(name));

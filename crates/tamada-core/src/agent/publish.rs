@@ -88,11 +88,9 @@ impl Agent {
         let reason = self.status.reason.as_ref();
         let obstacle = reason.and_then(|reason| catch_up::obstacle(reason, &seen.postgres, &self.setup.settings));
         record.stuck = record.stuck.or(obstacle.map(|(_, cause)| cause));
+        if self.dcs.last_read.as_ref().is_some_and(|read| read.cluster.removal(&self.setup.me.name).is_some()) {
+            record.tags.0.insert("nosync".to_owned(), true.into());
+        }
         Some(record)
-    }
-
-    /// The member record to write when the agent exits.
-    pub fn final_member_record(&self) -> Option<Member> {
-        self.member_record()
     }
 }

@@ -162,6 +162,7 @@ impl Fixture {
                 self.cluster.status.logical_slots = tokens.rest().split(", ").map(Into::into).collect();
             }
             ("kept", "slots") => self.cluster.status.retain_slots = tokens.rest().split(", ").map(Into::into).collect(),
+            ("roster", "") => self.cluster.roster = Some(versioned(parse::roster(&mut tokens))),
             ("sync", "") => self.cluster.sync = parse::sync(&mut tokens),
             ("commits", "") => parse::sync_parameter(&mut tokens, &mut self.facts),
             ("sender", name) => parse::sender(name, &mut tokens, &mut self.facts),

@@ -8,9 +8,10 @@ use std::time::Duration;
 use tamada_model::{
     CheckpointFirst, CloneSource, CommonTimeline, Comparison, ConfiguredUpstream, CrossSite, Divergence, FailsafeMode,
     FailsafeRequest, GuardMode, HistoryFile, Job, KeyVersion, LeaderTimeline, Lineage, Live, Lsn, Me, MemberName, Now,
-    PendingNames, PermanentSlot, PostgresFacts, Probe, ReadError, RecoveryMatch, RemoteMember, RestartConditions, Role,
-    Schedule, ScheduledRestart, Settings, ShutdownPosition, StaleHistoryFile, Stop, StopMode, SyncNames, SyncState,
-    SynchronousMode, Timeline, TimelineFingerprint, Upstream, UpstreamMember, Versioned, WalBytes, WalSender,
+    PendingNames, PermanentSlot, PostgresFacts, Probe, ReadError, RecoveryMatch, RemoteMember, Removal,
+    RestartConditions, Role, Roster, Schedule, ScheduledRestart, Settings, ShutdownPosition, StaleHistoryFile, Stop,
+    StopMode, SyncNames, SyncState, SynchronousMode, Timeline, TimelineFingerprint, Upstream, UpstreamMember,
+    Versioned, WalBytes, WalSender, Wall,
 };
 
 use super::fixture::{schedule_at, versioned};
@@ -181,6 +182,21 @@ pub fn failsafe(tokens: &mut Tokens<'_>) -> Option<BTreeMap<MemberName, String>>
         members.insert(name, url);
     }
     Some(members)
+}
+
+/// `a joined at 10, b removed at 20`. Only the order of the times matters.
+pub fn roster(tokens: &mut Tokens<'_>) -> Roster {
+    let mut roster = Roster::default();
+    while !tokens.is_empty() {
+        let (name, has_joined) = (tokens.member(), tokens.eat("joined at"));
+        assert!(has_joined || tokens.eat("removed at"), "a member has `joined at` or was `removed at` a time");
+        let at = Wall::from_micros(tokens.number() as i64);
+        match has_joined {
+            true => roster.admit(&name, at).joined_at = at,
+            false => roster.remove(&name, Removal { at, ..Removal::default() }),
+        }
+    }
+    roster
 }
 
 /// `a`, or `a for 60 s`: the sender of a `POST /failsafe`, and its TTL.

@@ -365,6 +365,9 @@ pub fn member(record: &Member) -> String {
     if record.scheduled_restart.is_some() {
         text += ", restart planned";
     }
+    if record.tags.nosync() {
+        text += ", nosync";
+    }
     if record.pause {
         text += ", paused";
     }

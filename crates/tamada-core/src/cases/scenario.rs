@@ -19,7 +19,7 @@ use super::tokens::Tokens;
 use super::{parse, render};
 use crate::types::action::{Command, DcsWrite, WriteOutcome};
 use crate::types::view::Gathered;
-use crate::{Agent, Arm, Effect, Event, JobId, Setup};
+use crate::{Agent, Arm, Effect, Event, JobId, LastKeyWrite, Setup};
 
 /// More HA cycles than this without time passing count as a busy loop.
 const MAX_CYCLES: usize = 40;
@@ -46,6 +46,10 @@ pub struct Scenario {
     delayed_member_writes: Option<VecDeque<Event>>,
     /// The same for the result of the next DCS write.
     delayed_write: Option<VecDeque<Event>>,
+    /// A change of `/config` that the agent has not applied yet.
+    unread_settings: Option<String>,
+    /// Whether the output shows what becomes of the member key at the exit.
+    shows_last_key_write: bool,
     /// Whether the output shows the timeline on which a rewind expects its source.
     shows_rewind_timelines: bool,
     output: Vec<String>,
@@ -79,6 +83,8 @@ impl Scenario {
             delayed_answers: None,
             delayed_member_writes: None,
             delayed_write: None,
+            unread_settings: None,
+            shows_last_key_write: false,
             shows_rewind_timelines: false,
             output: Vec::new(),
             record: String::new(),
@@ -152,6 +158,11 @@ impl Scenario {
             "the DCS grants" => Some(Event::TtlGranted(tokens.seconds())),
             "silent" => Some(Event::Silent(tokens.rest().split(", ").map(Into::into).collect())),
             "shutdown" => Some(Event::Shutdown),
+            "the name is lost" => Some(Event::NameLost("another agent has taken the name".into())),
+            "/config changes" => {
+                self.unread_settings = Some(format!("settings: {}", tokens.rest()));
+                None
+            }
             "job ends" => {
                 let Some(id) = self.job.take() else {
                     self.emit("NO JOB IS RUNNING");
@@ -223,6 +234,7 @@ impl Scenario {
             "show explanations" => self.shows_explanations = true,
             "show guard commands" => self.shows_guard_commands = true,
             "show member writes" => self.shows_member_writes = true,
+            "show the last key write" => self.shows_last_key_write = true,
             "show reports" => self.reports = Some(None),
             "probes are slow" => self.delayed_probes = Some(VecDeque::new()),
             "member writes are slow" => self.delayed_member_writes = Some(VecDeque::new()),
@@ -306,11 +318,22 @@ impl Scenario {
                 None if self.agent().next_wake(now) <= now.mono => Event::Tick,
                 None => return,
             };
-            for effect in self.agent().handle(event, now) {
-                events.extend(self.execute(effect));
+            for event in self.reconfiguration(&event).into_iter().chain([event]) {
+                for effect in self.agent().handle(event, now) {
+                    events.extend(self.execute(effect));
+                }
             }
         }
         self.emit("BUSY LOOP");
+    }
+
+    /// Like the driver, applies a changed `/config` before the observation that shows it, if the agent allows that.
+    fn reconfiguration(&mut self, event: &Event) -> Option<Event> {
+        let Event::Observed { cluster: Ok(cluster), postgres, .. } = event else { return None };
+        let may_reconfigure = self.agent().may_reconfigure(cluster, postgres);
+        let settings = self.unread_settings.take_if(|_| may_reconfigure)?;
+        self.emit("applies /config");
+        self.event(&settings)
     }
 
     fn emit(&mut self, line: impl Into<String>) {
@@ -400,9 +423,19 @@ impl Scenario {
             Effect::Exit(how) => {
                 self.exited = true;
                 self.emit(format!("exit {how:?}"));
+                self.show_last_key_write();
             }
         }
         None
+    }
+
+    fn show_last_key_write(&mut self) {
+        let line = match self.agent().last_key_write() {
+            Some(LastKeyWrite::Publish(record)) => format!("last member key: {}", render::member(&record)),
+            Some(LastKeyWrite::Delete) => "deletes its member key".to_owned(),
+            None => "leaves the member key alone".to_owned(),
+        };
+        self.output.extend(self.shows_last_key_write.then_some(line));
     }
 
     fn may_lead(&mut self) -> bool {

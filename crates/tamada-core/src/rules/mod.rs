@@ -12,6 +12,7 @@ pub mod hung_wal;
 pub mod pitr;
 pub mod race;
 pub mod reclone;
+pub mod removal;
 pub mod requests;
 pub mod restart;
 pub mod schedule;

@@ -108,12 +108,13 @@ fn required_history(view: &View<'_>, cluster: &Cluster, member: Option<&Member>)
 }
 
 /// The slots of absent members to retain: those in `/status`, and those that this member will publish with its next
-/// renewal as the leader.
+/// renewal as the leader. A removed member does not return to its slot.
 fn absent_member_slots<'a>(view: &View<'a>, cluster: &'a Cluster) -> impl Iterator<Item = &'a String> {
     let keeps = retains_member_slots(view) && !view.me.tags.nofailover();
     let own = view.me.name.slot_name();
     let ours = view.state.leader.retained_slots.keys().filter(|_| view.state.lease.is_some());
-    cluster.status.retain_slots.iter().chain(ours).filter(move |slot| keeps && **slot != own)
+    let retained = cluster.status.retain_slots.iter().chain(ours);
+    retained.filter(move |slot| keeps && **slot != own && !cluster.is_removed_slot(slot))
 }
 
 fn others<'a>(view: &View<'a>, cluster: &'a Cluster) -> impl Iterator<Item = (&'a MemberName, &'a Member)> {

@@ -16,7 +16,7 @@ pub enum Situation<'v> {
         cluster: &'v Arc<Cluster>,
         check: &'v Overdue,
     },
-    /// The agent is exiting, on a signal or because it refuses to join the cluster.
+    /// The agent is departing, or exiting because it refuses to join the cluster.
     ShuttingDown {
         cluster: Option<&'v Arc<Cluster>>,
         busy: Option<ActiveJob<'v>>,

@@ -95,6 +95,7 @@ fn retained(view: &View<'_>, cluster: &Cluster) -> Vec<String> {
     if view.state.lease.is_none() {
         names.extend(cluster.status.retain_slots.iter().cloned());
     }
+    names.retain(|slot| !cluster.is_removed_slot(slot));
     names.sort();
     names.dedup();
     names

@@ -15,8 +15,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_model::{
-    Cluster, Job, KeyVersion, Lsn, MemberName, Members, Mono, Now, PotentialLoss, ScheduledRestart, Settings,
-    ShutdownPosition, SyncNames, Timeline,
+    Cluster, Job, KeyVersion, Lsn, MemberName, Members, Mono, Now, PotentialLoss, Removal, ScheduledRestart, Settings,
+    ShutdownPosition, SyncNames, Timeline, Wall,
 };
 
 use crate::types::fast_failover::FastFailoverState;
@@ -48,6 +48,8 @@ pub struct AgentState {
     pub abandoned_lease: Option<Mono>,
     /// A demotion or shutdown in progress. Cleared when PostgreSQL is down and the lock has been dealt with.
     pub demotion: Option<Demotion>,
+    /// When this member last joined the roster. A DCS that is restored from a backup may bring back an earlier removal.
+    pub joined_at: Option<Wall>,
     pub leader: LeaderState,
     pub leaderless: Leaderless,
     pub race: RaceState,
@@ -314,12 +316,23 @@ pub struct SlotCopies {
 /// Why the agent is exiting. The flags are never cleared.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct ExitState {
-    /// The agent received a signal, or refuses to continue.
+    /// The agent departs, or refuses to continue.
     pub shutting_down: bool,
     /// It refuses to continue, and exits with status 1.
     pub with_failure: bool,
     /// PostgreSQL runs as a replica in an uninitialized cluster. The agent exits and leaves it running.
     pub join_aborted: bool,
+    /// The first cause from outside the agent.
+    pub departure: Option<Departure>,
+    /// Another agent has this member's name, as the message says. That may turn out during a departure.
+    pub lost_name: Option<String>,
+}
+
+#[derive(Clone, PartialEq, Debug)]
+pub enum Departure {
+    Signal,
+    Removed(Removal),
+    NameLost,
 }
 
 /// Whether this standby has reached a position that a leader published.

@@ -1,0 +1,13 @@
+//! When a member that an operator has removed may stop. See `docs/operate/members.md`.
+//!
+//! Until then it publishes `nosync`, so that the leader takes it out of `/sync`. Once its key is gone, the others retain
+//! no slot for it.
+
+use tamada_model::{Cluster, MemberName, Removal};
+
+/// This member's removal, once it may stop. The leader and the members in `/sync` may have the only copy of a commit.
+pub fn due<'c>(cluster: &'c Cluster, me: &MemberName) -> Option<&'c Removal> {
+    let removal = cluster.removal(me)?;
+    let is_needed = cluster.leader_name() == Some(me) || cluster.trusted_sync().is_ok_and(|sync| sync.includes(me));
+    (!is_needed).then_some(removal)
+}
