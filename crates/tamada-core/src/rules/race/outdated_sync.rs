@@ -11,7 +11,7 @@ use crate::rules::synchronous;
 use crate::types::decision::{Fact, Ineligible};
 use crate::types::view::View;
 
-use super::votes::{known_members, peer_queries, predates_race};
+use super::votes::{known_members, members_with_address, peer_queries, predates_race};
 use super::{Candidacy, Election};
 
 /// `None` if `/sync` can be trusted, or commits are asynchronous.
@@ -28,16 +28,18 @@ pub fn compare_with_all(view: &View<'_>, cluster: &Cluster) -> Candidacy {
     let (Some(timeline), Some(position)) = (view.timeline(), view.live().map(Live::wal_position)) else {
         return Candidacy::ineligible(Ineligible::PositionUnknown);
     };
-    let mut members = known_members(view, cluster);
-    members.remove(&view.me.name);
+    let listed = cluster.sync.iter().flat_map(|sync| sync.value.standbys.iter().chain(&sync.value.leader));
+    let mut others: BTreeSet<MemberName> = known_members(view, cluster).into_keys().chain(listed.cloned()).collect();
+    others.remove(&view.me.name);
+    // The winner of the race must reach the same members again before its promotion, or it would release the lock.
+    let mut members = members_with_address(view, cluster);
+    members.retain(|name, _| others.contains(name));
     let (queries, answers) = (peer_queries(view, cluster, &members), view.observed.gathered.peers.as_ref());
     if answers.is_none() && !queries.is_empty() {
         return Candidacy::Ask(Fact::Peers(queries));
     }
-    let listed = cluster.sync.iter().flat_map(|sync| sync.value.standbys.iter().chain(&sync.value.leader));
-    let others: BTreeSet<&MemberName> = members.keys().chain(listed).filter(|name| **name != view.me.name).collect();
     let mut missing = Vec::new();
-    for member in others.into_iter().cloned() {
+    for member in others {
         let ineligible = match answers.and_then(|answers| answers.get(&member)) {
             Some(PeerResponse::Answered(peer)) if !peer.in_recovery => Ineligible::PrimaryAlive { member },
             Some(PeerResponse::Answered(peer))

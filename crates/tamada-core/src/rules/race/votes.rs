@@ -147,15 +147,24 @@ pub(super) fn known_members(view: &View<'_>, cluster: &Cluster) -> Members {
     members
 }
 
-/// The members to query: the known ones, except this member and those tagged `nofailover`.
-pub fn members_to_ask(view: &View<'_>, cluster: &Cluster, excluded: Option<&MemberName>) -> Members {
+/// The known members, and those of which only `/failsafe` has an address.
+pub(super) fn members_with_address(view: &View<'_>, cluster: &Cluster) -> Members {
     let mut members = known_members(view, cluster);
-    // `/failsafe` may list a primary on a failsafe lease whose member key has expired.
-    let failsafe_listed = cluster.failsafe.as_ref().filter(|_| failsafe::failsafe_may_be_active(view, cluster));
-    for (name, api_url) in failsafe_listed.into_iter().flatten() {
+    for (name, api_url) in failsafe_addresses(view, cluster).into_iter().flatten() {
         let known_by_name = || Arc::new(Member { api_url: Some(api_url.clone()), ..Member::default() });
         members.entry(name.clone()).or_insert_with(known_by_name);
     }
+    members
+}
+
+/// `/failsafe` may list a primary on a failsafe lease whose member key has expired.
+fn failsafe_addresses<'c>(view: &View<'_>, cluster: &'c Cluster) -> Option<&'c BTreeMap<MemberName, String>> {
+    cluster.failsafe.as_ref().filter(|_| failsafe::failsafe_may_be_active(view, cluster))
+}
+
+/// The members to query: the known ones, except this member and those tagged `nofailover`.
+pub fn members_to_ask(view: &View<'_>, cluster: &Cluster, excluded: Option<&MemberName>) -> Members {
+    let (mut members, failsafe_listed) = (members_with_address(view, cluster), failsafe_addresses(view, cluster));
     let election = Election::of(view, cluster);
     let votes = election.is_quorum();
     // A member in `/failsafe` may be a failsafe leader, whatever its tags are now.
