@@ -6,8 +6,10 @@
 use tamada_model::{Cluster, MemberName, Removal};
 
 /// This member's removal, once it may stop. The leader and the members in `/sync` may have the only copy of a commit.
+/// So may any member while `/sync` is outdated.
 pub fn due<'c>(cluster: &'c Cluster, me: &MemberName) -> Option<&'c Removal> {
     let removal = cluster.removal(me)?;
-    let is_needed = cluster.leader_name() == Some(me) || cluster.trusted_sync().is_ok_and(|sync| sync.includes(me));
+    let is_in_sync = cluster.trusted_sync().ok().is_none_or(|sync| sync.includes(me));
+    let is_needed = cluster.leader_name() == Some(me) || is_in_sync;
     (!is_needed).then_some(removal)
 }
