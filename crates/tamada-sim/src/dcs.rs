@@ -146,6 +146,11 @@ impl DcsModel {
         Some((name, end))
     }
 
+    /// The ID of the client under whose lease the lock is.
+    pub fn lock_client(&self) -> Option<u64> {
+        self.holder.as_ref().map(|(_, lease)| lease >> client::LEASE_BITS).filter(|id| *id != 0)
+    }
+
     fn read(&mut self, member: &Key) -> Response {
         let at = |key: &str| self.entries.get(key).map_or(0, |entry| entry.modified);
         let ours = WrittenAt { member: at(member), status: at(STATUS), failsafe: at(FAILSAFE) };

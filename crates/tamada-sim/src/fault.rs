@@ -47,6 +47,8 @@ pub enum Cue {
     Stops(Host),
     /// The agent starts any other job, such as a start, a rewind or a clone.
     StartsJob(Host),
+    /// Any member sends a `/sync` that lists a standby.
+    ListsStandby,
     /// Any standby sends the mark of a fast failover. The next two are the later steps.
     Marks,
     Detaches,
@@ -73,6 +75,9 @@ pub enum Fault {
     Blackout,
     /// The wall clock is stepped permanently by this many microseconds.
     StepWallClock(Host, i64),
+    /// The host's disk is copied to a new host, which boots at once. When the fault has ended, the operator keeps one of
+    /// the two.
+    CloneHost(Host),
     // PostgreSQL
     KillPostgres(Host),
     CrashBackend(Host),
@@ -209,8 +214,10 @@ impl Fault {
             | Fault::ClonesFail(host)
             | Fault::RewindsFail(host)
             | Fault::LoseWal(host)
+            | Fault::CloneHost(host)
             | Fault::Operator(
                 Operation::Restart(host)
+                | Operation::Remove(host)
                 | Operation::Reinitialize(host)
                 | Operation::Tag { host, .. }
                 | Operation::PgCtlPromote(host)
@@ -284,6 +291,7 @@ impl Fault {
             | Fault::ClonesFail(_)
             | Fault::RewindsFail(_)
             | Fault::LoseWal(_)
+            | Fault::CloneHost(_)
             | Fault::Net(_)
             | Fault::FalseAlarm(_)
             | Fault::OnLeader(_)
@@ -302,6 +310,7 @@ impl Fault {
                 | Operation::Failover { .. }
                 | Operation::Restart(_)
                 | Operation::Reinitialize(_)
+                | Operation::Remove(_)
                 | Operation::Pause
                 | Operation::PromoteCluster
                 | Operation::DemoteCluster
@@ -356,6 +365,8 @@ pub enum Operation {
     },
     Restart(Host),
     Reinitialize(Host),
+    /// `tamadactl member remove`. It is repeated for as long as it is refused.
+    Remove(Host),
     /// The cluster is resumed when the fault ends.
     Pause,
     /// Removes `standby_cluster` from the configuration.

@@ -6,6 +6,7 @@ mod backup;
 mod best_candidate;
 mod bounded;
 mod bounded_loss;
+mod clones;
 mod consumer;
 mod data_kept;
 #[cfg(test)]
@@ -18,6 +19,7 @@ mod one_job;
 mod one_primary;
 mod pause_kept;
 mod recovery;
+mod removal;
 mod standby_cluster;
 mod sync_key;
 mod takeover;
@@ -72,6 +74,7 @@ pub struct Invariants {
     nofailover_kept: nofailover_kept::NofailoverKept,
     history_complete: history_complete::HistoryComplete,
     one_job: one_job::OneJob,
+    removal: removal::Removal,
     /// The first violation.
     pub violation: Option<Violation>,
     /// The faults are over and the cluster is healthy, so the run may end.
@@ -121,6 +124,7 @@ impl Invariants {
             self.pause_kept.on_job_start(host, job, world),
             self.standby_cluster.on_job_start(host, job, world),
             self.one_job.on_job_start(host, job, world),
+            self.removal.on_job_start(host, job, world),
         ];
         self.record(results);
     }
@@ -133,6 +137,7 @@ impl Invariants {
     pub fn dcs_changed(&mut self, changes: &Changes, world: &World) {
         self.no_loss.dcs_changed(changes, world);
         self.takeover.dcs_changed(world);
+        self.removal.dcs_changed(world);
         let results = [
             self.lease_kept.dcs_changed(changes, world),
             self.sync_key.dcs_changed(changes, world),
@@ -217,8 +222,10 @@ impl Invariants {
         self.on_keys_removed(world);
     }
 
-    /// Without the keys, a worse candidate can win. That makes no second primary, even if the lock is among them.
+    /// Without the keys, a worse candidate can win. That makes no second primary but a clone, even if the lock is among
+    /// them.
     pub fn on_keys_removed(&mut self, world: &World) {
+        self.one_primary.on_keys_removed(world);
         self.no_loss.operator_intervened();
         self.bounded_loss.operator_intervened(world);
         self.best_candidate.operator_intervened(world);

@@ -38,7 +38,8 @@ pub use rng::Rng;
 pub use script::Script;
 pub use time::{Clock, Moment};
 
-/// Identifies a member: its host, agent, PostgreSQL and guard. The index after the last member is the remote site.
+/// Identifies a member: its host, agent, PostgreSQL and guard. The index after the last member is the remote site, or a
+/// clone.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Host(pub usize);
 
@@ -47,8 +48,22 @@ impl Host {
         (0..6).map(Host).find(|host| host.name() == name)
     }
 
-    /// a, b, c, …
+    /// a, b, c, … This is the address, and also the member name unless the host is a clone.
     pub fn name(self) -> &'static str {
         ["a", "b", "c", "d", "e", "f"][self.0]
+    }
+}
+
+/// Two hosts with one member name.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Twins {
+    pub original: Host,
+    pub clone: Host,
+}
+
+impl Twins {
+    /// The host with the same member name.
+    pub fn other(self, host: Host) -> Option<Host> {
+        (host == self.original).then_some(self.clone).or((host == self.clone).then_some(self.original))
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tamada_core::{Agent, Arm, DcsWrite, Event, JobId, Setup};
+use tamada_dcs_lock::name::{Claim, Claimant, KeyWrite, Ownership};
 use tamada_model::{Cluster, KeyVersion, Mono, PostgresFacts, Reply, Report};
 
 use crate::dcs::{Client, Request};
@@ -18,6 +19,11 @@ pub struct Member {
     pub process: AgentProcess,
     /// Changes whenever the agent starts or exits, so that events for an earlier process are dropped.
     pub epoch: u32,
+    /// How often the host has lost power.
+    pub reboots: u32,
+    /// While an agent with an ID is starting, and (next field) once it has its name.
+    pub claimant: Option<Claimant>,
+    pub ownership: Option<Ownership>,
     pub dcs: Client,
     pub pending_requests: BTreeMap<u64, PendingRequest>,
     pub next_request_id: u64,
@@ -81,20 +87,37 @@ pub struct PendingRequest {
 pub enum RequestKind {
     /// The first read after the agent's start.
     InitialRead,
-    Observe {
-        asked_at: Mono,
-        /// If PostgreSQL has not replied by then, it is reported as unresponsive.
-        until: Mono,
-        facts: PendingProbe,
-    },
+    Observe(PendingObservation),
     Write {
         renews: bool,
+        /// It asks for a lock that this agent does not hold.
+        acquires: bool,
     },
     /// The client reads the cluster before it sends this write of the lock.
     ReadBefore(Box<DcsWrite>),
+    /// The write of the member key by an agent without an ID.
     Touch,
+    MemberKey(Box<KeyWrite>, KeyPurpose),
     /// The client writes the member key by itself while it does not trust the DCS.
     KeepAlive,
+}
+
+/// Why an agent with an ID writes its member key.
+pub enum KeyPurpose {
+    /// It is starting, and has read this cluster.
+    Claim(Box<Claim>, Arc<Cluster>),
+    Publish,
+    /// The DCS has granted the request for the lock that was sent then.
+    ConfirmLock(Moment),
+    /// This read has shown the key of an earlier agent.
+    Replace(PendingObservation, Arc<Cluster>),
+}
+
+pub struct PendingObservation {
+    pub asked_at: Mono,
+    /// If PostgreSQL has not replied by then, it is reported as unresponsive.
+    pub until: Mono,
+    pub facts: PendingProbe,
 }
 
 /// The agent probes PostgreSQL concurrently with its DCS read, so the probe may see the state before or after the read.

@@ -31,7 +31,7 @@ use tamada_model::{Job, JobEnd, Role, ShutdownPosition, State, Upstream};
 
 use crate::mutant::Mutation;
 use crate::wal::{BranchId, Point, Wal};
-use crate::{Clock, Host, Moment, Rng};
+use crate::{Clock, Host, Moment, Rng, Twins};
 use node::Node;
 
 pub use crate::wal::WriteId;
@@ -63,6 +63,8 @@ pub struct PgConfig {
     pub rewind_may_checkpoint: bool,
     /// The host at the remote site. Replication to and from it uses no slots.
     pub remote_site: Option<Host>,
+    /// Both have the `application_name` and the slot of the original.
+    pub twins: Option<Twins>,
     /// These hosts get their WAL from the archive only.
     pub nostream_hosts: Vec<Host>,
     /// There is a logical replication consumer. Vacuum is simulated only in that case.
@@ -88,6 +90,7 @@ impl Default for PgConfig {
             retry_interval: Duration::from_secs(5),
             rewind_may_checkpoint: false,
             remote_site: None,
+            twins: None,
             nostream_hosts: Vec::new(),
             has_consumer: false,
             recycles_wal: false,
@@ -298,6 +301,19 @@ impl PgModel {
         &self.wal
     }
 
+    /// The host whose name is this host's member name.
+    pub fn member_of(&self, host: Host) -> Host {
+        self.config.twins.filter(|twins| twins.clone == host).map_or(host, |twins| twins.original)
+    }
+
+    pub fn member_name(&self, host: Host) -> &'static str {
+        self.member_of(host).name()
+    }
+
+    pub fn twin_of(&self, host: Host) -> Option<Host> {
+        self.config.twins?.other(host)
+    }
+
     /// The end of the flushed WAL on this host, whether or not a server runs. `None`: there is no database.
     pub fn data(&self, host: Host) -> Option<Point> {
         self.node(host).point()
@@ -366,6 +382,11 @@ impl PgModel {
 
     pub fn has_standby_signal(&self, host: Host) -> bool {
         self.node(host).files().is_some_and(|files| files.standby_signal)
+    }
+
+    /// Whether the host has this slot, and could drop it.
+    pub fn has_idle_slot(&self, host: Host, name: &str) -> bool {
+        self.node(host).files().is_some_and(|files| files.slots.get(name).is_some_and(|slot| !slot.active))
     }
 
     pub fn has_running_job(&self, host: Host) -> bool {
@@ -556,11 +577,11 @@ impl PgModel {
         (0..self.nodes.len()).map(Host)
     }
 
-    /// Resolves an upstream's address. Host names equal member names.
+    /// Resolves an upstream's address.
     fn host_of(&self, upstream: &Upstream) -> Option<Host> {
         let name = match upstream {
             Upstream::None => return None,
-            Upstream::Member(member) => member.name.as_str(),
+            Upstream::Member(member) => member.host.as_str(),
             Upstream::Remote(remote) => remote.host.as_deref()?,
         };
         self.hosts().find(|host| host.name() == name)

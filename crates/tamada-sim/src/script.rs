@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use tamada_model::{CrossSite, FailsafeMode};
 
-use crate::Host;
 use crate::fault::{DeletedKey, Fault, Operation, PlannedFault};
+use crate::{Host, Twins};
 
 #[derive(Clone, PartialEq, Debug)]
 pub struct Script {
@@ -34,6 +34,9 @@ pub struct Script {
     pub has_remote_site: bool,
     /// Every member requires a kernel watchdog, and has one.
     pub has_watchdog: bool,
+    /// Agents claim their names, as the real ones do. Without IDs each simply has its name, which is enough unless a
+    /// host is cloned.
+    pub has_agent_ids: bool,
     /// The average interval between a client's writes.
     pub writes_every: Duration,
     /// The maximum clock drift, in parts per million.
@@ -141,11 +144,12 @@ impl Script {
 
     /// Whether the member is ever tagged `nofailover` or loses WAL. Its slots may then fail to retain WAL.
     pub fn may_not_retain_wal(&self, host: Host) -> bool {
-        let deletes_key = |planned: &PlannedFault| match planned.fault {
-            Fault::Operator(Operation::Tag { host: target, .. }) | Fault::LoseWal(target) => target == host,
+        let original = self.twins().filter(|twins| twins.clone == host).map_or(host, |twins| twins.original);
+        let loses_wal = |planned: &PlannedFault| match planned.fault {
+            Fault::Operator(Operation::Tag { host: target, .. }) | Fault::LoseWal(target) => target == original,
             _ => false,
         };
-        self.nofailover.contains(&host) || self.faults.iter().any(deletes_key)
+        self.nofailover.contains(&original) || self.faults.iter().any(loses_wal)
     }
 
     /// The members that get their WAL from the archive only.
@@ -156,6 +160,14 @@ impl Script {
     /// The server at the remote site, if any. Its index follows the last member's.
     pub fn remote_site(&self) -> Option<Host> {
         self.has_remote_site.then_some(Host(self.members))
+    }
+
+    /// The host that is cloned, and its clone. A script has at most one, and then no remote site.
+    pub fn twins(&self) -> Option<Twins> {
+        self.faults.iter().find_map(|planned| match planned.fault {
+            Fault::CloneHost(original) => Some(Twins { original, clone: Host(self.members) }),
+            _ => None,
+        })
     }
 
     /// Three healthy members. Scenarios and tests override what they need.
@@ -180,6 +192,7 @@ impl Script {
             has_backup: false,
             has_remote_site: false,
             has_watchdog: false,
+            has_agent_ids: false,
             writes_every: Duration::from_millis(500),
             drift: 200,
             faults_end: Duration::from_secs(60),

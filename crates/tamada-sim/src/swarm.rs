@@ -5,6 +5,7 @@
 
 mod fast_failover;
 mod lost_locks;
+mod membership;
 mod rare;
 mod sites;
 pub mod two_sites;
@@ -22,6 +23,8 @@ use crate::{Host, Rng};
 pub const FAST_FAILOVER: u64 = 1 << 48;
 /// The bit that puts the members into two sites.
 pub const TWO_SITES: u64 = 1 << 49;
+/// The bit that gives the agents IDs, and adds clones, removals and the replacement of synchronous standbys.
+pub const MEMBERSHIP: u64 = 1 << 50;
 /// The tests use run numbers below this one. New kinds of cluster start here, so that those runs stay the same.
 const FIRST_FRESH: u64 = 1 << 16;
 
@@ -135,6 +138,9 @@ pub fn script(seed: u64) -> Script {
     if seed & TWO_SITES != 0 {
         two_sites::add(seed, &mut script);
     }
+    if seed & MEMBERSHIP != 0 && !script.has_remote_site {
+        membership::add(seed, &mut script);
+    }
     script.faults.extend(lost_locks::faults(seed, &script));
     script.faults.retain(|planned| planned.at < faults_end);
     // No agent warns the consumer about a manual promotion.
@@ -147,14 +153,15 @@ pub fn script(seed: u64) -> Script {
 }
 
 /// Maps a run number to a seed whose high bits select the kind of cluster. The kinds alternate, and about half use
-/// synchronous replication. In every second block of 2,048 numbers, those also use `fast_failover`. Every fifth
-/// fresh number has two sites. A number that already has high bits is its own seed.
+/// synchronous replication. In every second block of 2,048 numbers, those also use `fast_failover`. A fifth of the
+/// fresh numbers has two sites, and another has changes of membership. A number that already has high bits is its own
+/// seed.
 pub fn seed_for(number: u64) -> u64 {
     if number >> 40 != 0 {
         return number;
     }
-    let sites = if number >= FIRST_FRESH && number.is_multiple_of(5) { TWO_SITES } else { 0 };
-    let number = number | sites | (number >> 4 & 1) << 45;
+    let fresh = if number >= FIRST_FRESH { [TWO_SITES, MEMBERSHIP, 0, 0, 0][(number % 5) as usize] } else { 0 };
+    let number = number | fresh | (number >> 4 & 1) << 45;
     let seed = match number % 8 {
         0 => number | 1 << 40,
         2 => number | 1 << 40 | 1 << 41,

@@ -10,6 +10,8 @@ mod faults;
 mod gather;
 mod guards;
 mod leadership;
+mod membership;
+mod names;
 mod operators;
 mod remote_site;
 mod rescue;
@@ -62,6 +64,7 @@ pub struct World {
     pub(crate) remote_site: remote_site::RemoteSite,
     pub(crate) operator: rescue::Operator,
     pub(crate) leadership: leadership::Leadership,
+    membership: membership::Membership,
     /// The time by which the cluster must have recovered.
     deadline: Moment,
     /// Taken out during a check, so that the invariants can borrow the `World`.
@@ -192,8 +195,9 @@ const MAX_EVENTS_PER_INSTANT: u64 = 100_000;
 impl World {
     pub fn new(script: Script, mutation: Mutation, trace: Trace) -> Self {
         let mut rng = Rng::new(script.seed);
-        let remote_site = script.remote_site();
-        let hosts = script.members + usize::from(remote_site.is_some());
+        let (remote_site, twins) = (script.remote_site(), script.twins());
+        assert!(twins.is_none() || script.has_agent_ids && remote_site.is_none(), "this script cannot have a clone");
+        let hosts = script.members + usize::from(remote_site.is_some() || twins.is_some());
         let pg = PgModel::new(
             hosts,
             rng.fork(1),
@@ -204,6 +208,7 @@ impl World {
                 commands_may_be_late: true,
                 follows_promotion_at_once: script.fast_failover,
                 remote_site,
+                twins,
                 nostream_hosts: script.nostream_hosts(),
                 ..PgConfig::default()
             },
@@ -230,6 +235,7 @@ impl World {
             remote_site: remote_site::RemoteSite::new(&script),
             operator: rescue::Operator::default(),
             leadership: leadership::Leadership::default(),
+            membership: membership::Membership::new(script.members, twins),
             deadline: Moment::new(script.faults_end + script.recovery_timeout),
             invariants: Some(Box::new(Invariants::new(&script))),
             events: 0,
@@ -253,6 +259,11 @@ impl World {
             let at = self.now + later + self.rng.between(Duration::from_millis(50), Duration::from_millis(800));
             self.queue.put(at, SimEvent::StartAgent { host, epoch: 0 });
         }
+        if let Some(twins) = self.membership.twins {
+            let clone = self.new_member(twins.clone);
+            self.members.push(Member { host_state: RunState::Off, ..clone });
+            self.pg.power_off(twins.clone, self.now);
+        }
         self.begin_clients();
         self.consume_later();
         self.back_up_later();
@@ -270,7 +281,7 @@ impl World {
             wall_error: self.rng.below(2_000_000) as i64 - 1_000_000,
         };
         let tags = self.tags_of(host, self.initial_tag(host));
-        agents::new_member(host, clock, tags, &self.script)
+        agents::new_member(host, self.pg.member_of(host), clock, tags, &self.script)
     }
 
     /// Runs until the cluster has recovered, the deadline passes or an invariant is violated. Each intervention of the
@@ -430,6 +441,7 @@ impl World {
     /// Checks the invariants and runs the periodic tasks.
     fn every_second(&mut self) {
         self.with_invariants(|invariants, world| invariants.check(world));
+        self.manage_membership();
         self.intervene_if_needed();
         self.manage_remote_site();
         self.run_archive();
@@ -455,23 +467,23 @@ impl World {
         work(&mut self.pg, self.now, &mut network)
     }
 
+    /// The hosts that exist: a clone once it is made, and a member until it has left.
     pub fn hosts(&self) -> impl Iterator<Item = Host> + use<> {
-        (0..self.script.members).map(Host)
+        let present = self.membership.present;
+        (0..self.members.len()).filter(move |index| present >> index & 1 == 1).map(Host)
     }
 
-    pub fn host(&self, name: &str) -> Option<Host> {
-        self.hosts().find(|host| host.name() == name)
-    }
-
-    /// The true holder of the lock, whatever the members believe.
+    /// The true holder of the lock, whatever the members believe. Of twins, it is the one under whose lease the lock is.
     pub fn lock_holder(&self) -> Option<Host> {
-        self.dcs.leader().and_then(|(name, _)| self.host(name.as_str()))
+        let named = Host::named(self.dcs.leader()?.0.as_str())?;
+        let writer = self.pg.twin_of(named).and(self.dcs.lock_client()).map(agents::host_of_client);
+        writer.or(Some(named)).filter(|host| host.0 < self.members.len())
     }
 
     // Queries for the invariants.
 
     pub fn is_paused(&self) -> bool {
-        self.members.iter().any(|member| member.setup.settings.pause)
+        self.hosts().any(|host| self.sees_pause(host))
     }
 
     /// Whether the host has just resumed from suspend. Work in progress can complete before the guard gets the CPU and
@@ -541,7 +553,7 @@ impl World {
 
     /// Whether the member's position counts in a leader race. In synchronous mode it must be listed in `/sync`.
     pub fn counts_in_race(&self, host: Host) -> bool {
-        self.sync_key().is_none_or(|sync| sync.lists(&host.name().into()))
+        self.sync_key().is_none_or(|sync| sync.lists(&self.members[host.0].setup.me.name))
     }
 }
 

@@ -1,6 +1,8 @@
 //! Which keys have changed, for change notifications.
 
-use tamada_wire::keys::{CONFIG, FAILOVER, FAILSAFE, HISTORY, INITIALIZE, LEADER, MEMBERS, RENEWAL, STATUS, SYNC};
+use tamada_wire::keys::{
+    CONFIG, FAILOVER, FAILSAFE, HISTORY, INITIALIZE, LEADER, MEMBERS, RENEWAL, ROSTER, STATUS, SYNC,
+};
 
 use tamada_dcs_lock::txn::Key;
 
@@ -20,6 +22,7 @@ pub enum Changed {
     Failsafe,
     History,
     Renewal,
+    Roster,
     Other,
 }
 
@@ -44,8 +47,8 @@ impl Changes {
 
     /// Whether a member is notified of these changes. The leader is not notified of `status`, which it writes itself.
     pub fn should_notify(self, is_leader: bool) -> bool {
-        use Changed::{Config, Failover, Initialize, Leader, Members, Status, Sync};
-        let all = [Leader, Config, Failover, Sync, Initialize, Members].into_iter().map(bit).sum::<u16>();
+        use Changed::{Config, Failover, Initialize, Leader, Members, Roster, Status, Sync};
+        let all = [Leader, Config, Failover, Sync, Initialize, Members, Roster].into_iter().map(bit).sum::<u16>();
         self.0 & all != 0 || (!is_leader && self.has(Status))
     }
 
@@ -68,6 +71,7 @@ fn part(key: &str, change: KeyChange) -> Changed {
         STATUS => Changed::Status,
         FAILSAFE => Changed::Failsafe,
         RENEWAL => Changed::Renewal,
+        ROSTER => Changed::Roster,
         HISTORY => Changed::History,
         member if member.starts_with(MEMBERS) => match change {
             KeyChange::Created | KeyChange::Deleted => Changed::Members,

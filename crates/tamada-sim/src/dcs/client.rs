@@ -7,7 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_core::{DcsWrite, WriteOutcome};
-use tamada_model::{Cluster, DcsTimeouts, Document, FailoverRequest, KeyVersion, Member, MemberName, Mono, Status};
+use tamada_model::{
+    AgentId, Cluster, DcsTimeouts, Document, FailoverRequest, KeyVersion, Member, MemberName, Mono, Status,
+};
 use tamada_wire::keys::{self, CONFIG, FAILOVER, HISTORY, INITIALIZE, SYNC, failsafe_document};
 
 use super::Response;
@@ -18,6 +20,9 @@ use tamada_dcs_lock::known::{KnownLock, Reset};
 use tamada_dcs_lock::lease::MemberLease;
 use tamada_dcs_lock::txn::{Key, LeaseId, Op, Reply, Revision};
 use tamada_dcs_lock::{Access, Holder, Operation};
+
+/// The ID of a lease is its client's ID, followed by a counter of this many bits.
+pub(super) const LEASE_BITS: u32 = 32;
 
 /// What follows from a response.
 #[derive(Clone, Debug)]
@@ -72,7 +77,7 @@ impl Client {
             own_keys: OwnKeys::default(),
             holder: Holder::new(&name),
             lease: MemberLease::default(),
-            last_lease_id: id << 32,
+            last_lease_id: id << LEASE_BITS,
             ttl,
             longest_ttl: ttl,
             record: None,
@@ -163,6 +168,11 @@ impl Client {
 
     /// Writes the member key. `None`: the DCS already has this value, under a recently renewed lease.
     pub fn touch(&mut self, record: &Arc<Member>, now: Mono) -> Option<Request> {
+        self.take(record, record.agent, now)
+    }
+
+    /// Like [`Self::touch`], but also replaces a key of the agent `replaces`.
+    pub fn take(&mut self, record: &Arc<Member>, replaces: Option<AgentId>, now: Mono) -> Option<Request> {
         self.record = Some(record.clone());
         let completed = |version| Arc::new(Member { outdated_sync: Some(version), ..(**record).clone() });
         let record = &self.known.outdated_sync().map_or_else(|| record.clone(), completed);
@@ -172,7 +182,7 @@ impl Client {
             return None;
         }
         let value = keys::member_json(record).into();
-        let op = LeasedOp::Touch { record: record.clone(), value, renews_lease: fresh.is_none() };
+        let op = LeasedOp::Touch { record: record.clone(), replaces, value, renews_lease: fresh.is_none() };
         Some(self.under_lease(op, Attempt::First, now))
     }
 
@@ -250,6 +260,9 @@ impl Client {
                     self.reset = self.reset.next(now + self.longest_ttl);
                 }
                 self.own_keys.compare(ours);
+                if self.has_foreign_key(&cluster) {
+                    self.own_keys.member_at = 0;
+                }
                 self.on_cluster(cluster, renewal.as_deref(), *sent_at, now)
             }
             Response::Written(Outcome { revision, result }) => {
@@ -269,6 +282,12 @@ impl Client {
                 }
             }
         }
+    }
+
+    /// The revision of such a key must not become the one that the next write expects.
+    fn has_foreign_key(&self, cluster: &Cluster) -> bool {
+        let Some(own) = self.record.as_ref().and_then(|record| record.agent) else { return false };
+        cluster.member(&MemberName::new(&*self.holder.name)).is_some_and(|key| key.agent != Some(own))
     }
 
     /// The request was sent, but no response came in time.
@@ -313,7 +332,9 @@ impl Client {
         match op {
             LeasedOp::Lock(operation, updates) => self.on_lock_reply(operation, updates, lease, response),
             LeasedOp::Release(_) => unreachable!("a release starts with a read, which needs no lease"),
-            LeasedOp::Touch { .. } if !response.reply.succeeded => self.touch_again(op, response),
+            LeasedOp::Touch { record, replaces, .. } if !response.reply.succeeded => {
+                self.touch_again(op, [record.agent, *replaces], response)
+            }
             LeasedOp::Touch { record, .. } => self.touched(lease, record, response),
         }
     }

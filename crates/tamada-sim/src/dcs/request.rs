@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_dcs_lock::Operation;
-use tamada_model::{KeyVersion, Member, Mono};
+use tamada_model::{AgentId, KeyVersion, Member, Mono};
 use tamada_wire::keys::{LEADER, SYNC};
 
 use super::own_keys::Updates;
@@ -67,6 +67,8 @@ pub(super) enum LeasedOp {
     Release(Operation),
     Touch {
         record: Arc<Member>,
+        /// The other agent whose key may be overwritten.
+        replaces: Option<AgentId>,
         value: Arc<str>,
         renews_lease: bool,
     },

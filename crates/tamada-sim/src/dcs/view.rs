@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use tamada_model::{Cluster, Member, MemberName};
 use tamada_wire::keys::{
-    self, CONFIG, FAILOVER, FAILSAFE, HISTORY, INITIALIZE, LEADER, LEADER_OPTIME, MEMBERS, STATUS, SYNC,
+    self, CONFIG, DUPLICATES, FAILOVER, FAILSAFE, HISTORY, INITIALIZE, LEADER, LEADER_OPTIME, MEMBERS, ROSTER, STATUS,
+    SYNC,
 };
 
 use super::Entry;
@@ -52,6 +53,8 @@ fn update_key(cluster: &mut Cluster, key: &str, entries: &BTreeMap<Key, Entry>) 
         HISTORY => cluster.history = read().history,
         FAILSAFE => cluster.failsafe = read().failsafe,
         INITIALIZE => cluster.initialize = read().initialize,
+        ROSTER => cluster.roster = read().roster,
+        DUPLICATES => cluster.duplicates = read().duplicates,
         STATUS | LEADER_OPTIME => {
             let both = [STATUS, LEADER_OPTIME].into_iter().filter_map(|key| entries.get_key_value(key));
             cluster.status = keys::parse_cluster(both.map(|(key, entry)| wire(key, entry))).status;

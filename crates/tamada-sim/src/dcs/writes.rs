@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use tamada_core::WriteOutcome;
-use tamada_model::Member;
+use tamada_model::{AgentId, Member};
+use tamada_wire::keys::parse_member;
 
 use super::client::{Client, NextStep, WriteReply};
 use super::own_keys::Published;
@@ -18,10 +19,19 @@ impl Client {
         self.done(at)
     }
 
-    /// The member key was not at the expected revision. It is still this member's, because no two have the same name.
-    pub(super) fn touch_again(&mut self, touch: &LeasedOp, response: WriteReply<'_>) -> NextStep {
-        self.own_keys.member_at = response.reply.found().map_or(0, |found| found.modified);
+    /// The member key was not at the expected revision. It is written if it is absent, or belongs to one of `owners`.
+    pub(super) fn touch_again(
+        &mut self,
+        touch: &LeasedOp,
+        owners: [Option<AgentId>; 2],
+        response: WriteReply<'_>,
+    ) -> NextStep {
+        let found = response.reply.found();
         self.own_keys.publish(None);
+        if found.is_some_and(|found| !owners.contains(&parse_member(found.value.as_bytes()).agent)) {
+            return NextStep::conflict();
+        }
+        self.own_keys.member_at = found.map_or(0, |found| found.modified);
         NextStep::Send(self.under_lease(touch.clone(), Attempt::First, response.now))
     }
 

@@ -120,12 +120,16 @@ impl BestCandidate {
 }
 
 /// Whether the member's vote counts: its agent replies, its PostgreSQL reports all its WAL, it has a member key, and it
-/// is not tagged `nofailover`.
+/// is neither tagged `nofailover` nor has just taken its name from a twin.
 fn is_healthy(host: Host, world: &World) -> bool {
     let member = &world.members[host.0];
     let answers = member.agent().is_some() && member.is_responsive();
-    let has_member_key = || world.dcs.raw(&["members/", host.name()].concat()).is_some();
-    answers && !world.is_tagged(host) && world.pg.reports_all_wal(host) && has_member_key()
+    let has_member_key = || world.dcs.raw(&["members/", world.pg.member_name(host)].concat()).is_some();
+    answers
+        && !world.is_tagged(host)
+        && !world.has_succeeded_twin(host)
+        && world.pg.reports_all_wal(host)
+        && has_member_key()
 }
 
 /// Whether this WAL has diverged from the history of the last leader, or of the standby cluster's source. Such WAL is

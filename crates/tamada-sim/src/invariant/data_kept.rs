@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use tamada_model::Job;
 
-use super::{CheckResult, Violation};
+use super::{CheckResult, Violation, clones};
 use crate::Host;
 use crate::postgres::{PgEvent, RemovedBy};
 use crate::world::World;
@@ -41,7 +41,8 @@ impl DataKept {
             .any(|point| wal.is_ancestor(*had, point));
         // The data of a failed bootstrap is renamed, not removed.
         let aside = *by == RemovedBy::AbandonBootstrap;
-        if elsewhere || aside || *by == RemovedBy::Manual || self.allowed.contains(host) {
+        let is_forked = world.pg.twin_of(*host).is_some() && clones::has_forked_a_timeline(world);
+        if elsewhere || aside || is_forked || *by == RemovedBy::Manual || self.allowed.contains(host) {
             return Ok(());
         }
         let detail = format!("{} removed its data, although no other member has all its WAL", host.name());

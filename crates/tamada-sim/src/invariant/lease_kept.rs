@@ -9,7 +9,7 @@ use std::time::Duration;
 use tamada_model::Job;
 
 use super::one_primary::intervention_grace_period;
-use super::{CheckResult, Violation, is_promotion};
+use super::{CheckResult, Violation, clones, is_promotion};
 use crate::dcs::{Changed, Changes};
 use crate::world::World;
 use crate::{Host, Moment};
@@ -65,11 +65,17 @@ impl LeaseKept {
         let exempt = operator_intervened
             || (ended && world.is_unfenced_for_pause(host))
             || holder_is_idle_for_failsafe(world)
+            || clones::may_ignore_failsafe(world)
             || world.revoked_for(host).is_some();
         match world.dcs.leader() {
-            Some((holder, _)) if holder.as_str() != host.name() && world.pg.is_writable(host) && !exempt => violation(
-                format!("{} is writable and answers /primary with 200, but {holder} holds the lock", host.name()),
-            ),
+            Some((holder, _))
+                if holder.as_str() != world.pg.member_name(host) && world.pg.is_writable(host) && !exempt =>
+            {
+                violation(format!(
+                    "{} is writable and answers /primary with 200, but {holder} holds the lock",
+                    host.name()
+                ))
+            }
             Some(_) | None => Ok(()),
         }
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use tamada_model::{FailoverKind, Job, KeyVersion, Lsn};
 use tamada_wire::keys;
 
-use super::{CheckResult, Violation};
+use super::{CheckResult, Violation, clones};
 use crate::dcs::{Changed, Changes};
 use crate::fault::DeletedKey;
 use crate::ledger::Acknowledged;
@@ -146,7 +146,8 @@ impl NoLoss {
             let leader = key.and_then(|key| key.leader);
             // A new leader first rewrites the key unchanged, and the key may name the manually promoted member. So that
             // member must also hold the lock.
-            let settled = |host: Host| leader.as_ref().is_some_and(|leader| leader.as_str() == host.name());
+            let settled =
+                |host: Host| leader.as_ref().is_some_and(|leader| leader.as_str() == world.pg.member_name(host));
             self.sync_key_pending.retain(|host| !settled(*host) || !holds_lock(*host, world));
         }
         // The successor has lost the lock again, so what follows is an ordinary failover.
@@ -218,6 +219,9 @@ impl NoLoss {
         }
         if self.restored_sync.is_some() {
             self.exempt_if_unaware(*host, world);
+        }
+        if clones::is_like_a_snapshot(world) {
+            self.exempt_before = next_write(world);
         }
         let wal = world.pg.wal();
         let here = (*branch, wal.branch(*branch).end);

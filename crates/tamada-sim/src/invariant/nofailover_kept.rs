@@ -53,7 +53,7 @@ impl NofailoverKept {
     fn lock_moved(&mut self, world: &World) -> CheckResult {
         let Some(holder) = world.lock_holder() else { return Ok(()) };
         let last = self.last.replace(holder);
-        let from_another = last.is_some_and(|last| last != holder);
+        let from_another = last.is_some_and(|last| world.pg.member_of(last) != world.pg.member_of(holder));
         // A member that was promoted manually stays a primary.
         let promoted_manually = self.was_primary(holder, world);
         if !from_another || promoted_manually || !has_the_tag(holder, world) {
@@ -77,7 +77,7 @@ impl NofailoverKept {
 /// Whether the member has the tag for the whole run. A member that gets the tag later may already be in a leader race.
 fn has_the_tag(host: Host, world: &World) -> bool {
     let changes_it = |fault: &Fault| match fault {
-        Fault::Operator(Operation::Tag { host: other, .. }) => *other == host,
+        Fault::Operator(Operation::Tag { host: other, .. }) => world.pg.member_of(*other) == world.pg.member_of(host),
         _ => false,
     };
     let changed = world.script.faults.iter().any(|planned| changes_it(&planned.fault));

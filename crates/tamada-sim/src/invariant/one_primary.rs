@@ -9,6 +9,8 @@
 //! - The member is paused, or its agent died before it read that the pause had ended.
 //! - A suspended host has just resumed, and work in progress completes before the guard stops PostgreSQL.
 //!
+//! `clones.rs` has the exemptions for a cloned host.
+//!
 //! After a takeover, the former leader may stay writable until its lease ends. `takeover.rs` checks its commits.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,7 +18,7 @@ use std::time::Duration;
 
 use tamada_model::{DataDir, PostgresFacts, Probe};
 
-use super::{CheckResult, Violation};
+use super::{CheckResult, Violation, clones};
 use crate::postgres::PgEvent;
 use crate::world::World;
 use crate::{Host, Moment};
@@ -24,6 +26,8 @@ use crate::{Host, Moment};
 #[derive(Debug, Default)]
 pub struct OnePrimary {
     exempt_until: Option<Moment>,
+    /// Until then the lease of a key that has vanished early may run.
+    vanished_until: Option<Moment>,
     /// Members that were promoted with `pg_ctl promote` and are still writable.
     promoted_manually: BTreeSet<Host>,
     had_manual_promotion: bool,
@@ -41,6 +45,7 @@ impl OnePrimary {
             }
             // A manual promotion can pick a timeline ID that another member picks too.
             PgEvent::MixedHistories { .. } if self.had_manual_promotion => Ok(()),
+            PgEvent::MixedHistories { .. } if clones::has_forked_a_timeline(world) => Ok(()),
             // The standby keeps connecting to its configured upstream, which may have moved to another history since.
             PgEvent::MixedHistories { host, .. } if has_stale_view(*host, world) => Ok(()),
             // The agent has not had time to probe yet.
@@ -105,6 +110,10 @@ impl OnePrimary {
         self.exempt_until = Some(world.now + intervention_grace_period(world));
     }
 
+    pub fn on_keys_removed(&mut self, world: &World) {
+        self.vanished_until = Some(world.now + intervention_grace_period(world));
+    }
+
     pub fn on_dcs_data_lost(&mut self, world: &World) {
         let has_read = |host: &Host| {
             world.members[host.0].agent().is_some_and(|agent| agent.state().race.cluster_with_leader.is_some())
@@ -130,11 +139,15 @@ impl OnePrimary {
                 || world.is_unfenced_for_pause(host)
                 || world.pg.is_bootstrapping(host)
         };
-        if operator_intervened || exempt(host) {
+        if operator_intervened || exempt(host) || clones::may_ignore_failsafe(world) {
             return Ok(());
         }
-        let counts =
-            |other: &Host| world.pg.is_writable(*other) && !exempt(*other) && !use_different_ttls(host, *other, world);
+        let counts = |other: &Host| {
+            world.pg.is_writable(*other)
+                && !exempt(*other)
+                && !use_different_ttls(host, *other, world)
+                && !clones::follows_vanished_keys(host, *other, self.vanished_until, world)
+        };
         match world.hosts().find(|other| *other != host && counts(other)) {
             Some(other) => {
                 let detail = format!("{} and {} are both writable", host.name(), other.name());

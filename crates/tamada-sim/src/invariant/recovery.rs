@@ -1,5 +1,5 @@
 //! Invariant: within a bounded time after the last fault, writes are acknowledged again and all members follow the
-//! leader.
+//! leader. Only one agent runs under each name, and a removed member has left, unless it leads.
 
 use std::time::Duration;
 
@@ -63,15 +63,21 @@ impl Recovery {
 
 /// `None` if the cluster is healthy.
 fn unhealthy_reason(world: &World) -> Option<String> {
-    let Some((leader, _)) = world.dcs.leader() else {
+    if let Some([original, _]) = world.present_twins() {
+        return Some(format!("two agents run under the name {}", original.name()));
+    }
+    let Some(leader) = world.lock_holder() else {
         return Some("no member holds the lock".into());
     };
-    let leader = world.host(leader.as_str())?;
     if let Some(source) = world.current_source() {
         return standby_cluster_unhealthy_reason(source, leader, world);
     }
     if !world.pg.is_writable(leader) {
         return Some(format!("{} holds the lock but is not writable", leader.name()));
+    }
+    let remains = |host: &Host| world.is_present(*host) || world.pg.has_idle_slot(leader, host.name());
+    if let Some(removed) = world.removed_hosts().filter(|host| *host != leader).find(remains) {
+        return Some(format!("{} was removed, but it runs or has a slot on {}", removed.name(), leader.name()));
     }
     let diverged = world.hosts().filter(|host| *host != leader).find(|host| !world.follows(*host, leader))?;
     Some(format!("{} does not follow {}", diverged.name(), leader.name()))

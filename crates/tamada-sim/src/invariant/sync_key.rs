@@ -59,8 +59,8 @@ impl SyncKey {
             return Ok(());
         }
         let parameter = world.pg.sync_names(host).to_model();
-        if overlap(host, &parameter, &key) {
-            if leader.as_str() == host.name() {
+        if overlap(world.pg.member_of(host), &parameter, &key) {
+            if leader.as_str() == world.pg.member_name(host) {
                 self.promoted_manually.remove(&host);
                 // The exemption ends once the leader has read that synchronous mode is on again.
                 let is_aware = world.is_synchronous() && world.has_newest_config(host);
@@ -70,7 +70,7 @@ impl SyncKey {
         }
         // In pause, a manual failover may give the lock to a primary that was left running. The key names the former
         // leader until the new one rewrites it.
-        let is_wanted = world.won_by_manual_failover(host) && leader.as_str() != host.name();
+        let is_wanted = world.won_by_manual_failover(host) && leader.as_str() != world.pg.member_name(host);
         let is_restored = self.restored_until.is_some_and(|until| world.now < until);
         if self.promoted_manually.contains(&host) || self.stale_key_leaders.contains(&host) || is_wanted || is_restored
         {

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{CheckResult, Violation};
+use super::{CheckResult, Violation, clones};
 use crate::Host;
 use crate::postgres::PgEvent;
 use crate::wal::{Point, WriteId};
@@ -51,7 +51,7 @@ impl Takeover {
 
     fn check_write(&self, write: WriteId, host: Host, at: Point, world: &World) -> CheckResult {
         match self.winners.get(&host) {
-            Some((winner, end)) if !world.pg.wal().is_ancestor(at, *end) => {
+            Some((winner, end)) if !world.pg.wal().is_ancestor(at, *end) && !clones::is_like_a_snapshot(world) => {
                 let (by, to) = (host.name(), winner.name());
                 let detail = format!("write {write} was acknowledged by {by}, but {to} took the lock over without it");
                 Err(Violation::new("safe takeover", detail))

@@ -67,6 +67,6 @@ impl PgModel {
 
     /// Whether the host gets its WAL from the archive, which never removes any.
     pub fn restores(&self, host: Host) -> bool {
-        self.config.nostream_hosts.contains(&host)
+        self.config.nostream_hosts.contains(&self.member_of(host))
     }
 }

@@ -235,7 +235,8 @@ impl PgModel {
         if !self.node(host).commits_wait {
             return None;
         }
-        let counts = |name: &Host| self.sender(host, *name).filter(|link| link.may_be_synchronous);
+        let sender = |name: Host| self.sender(host, name).or_else(|| self.sender(host, self.twin_of(name)?));
+        let counts = |name: &Host| sender(*name).filter(|link| link.may_be_synchronous);
         let confirmed = |name: &Host| counts(name).map(|link| link.confirmed.unwrap_or_default());
         match &self.node(host).sync {
             // The setting is empty, but the checkpointer has not told the backends yet. They keep waiting.

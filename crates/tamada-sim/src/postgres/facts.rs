@@ -268,29 +268,31 @@ impl PgModel {
 
     fn receiver(&self, host: Host, link: &Connection) -> WalReceiver {
         let timeline = self.node(host).point().map(|(branch, _)| self.wal.timeline(branch));
-        let slot_name = if self.config.use_slots { host.name().to_owned() } else { String::new() };
+        let name = self.member_name(host);
+        let slot_name = if self.config.use_slots { name.to_owned() } else { String::new() };
         WalReceiver {
             status: "streaming".to_owned(),
             timeline,
             slot_name,
-            conninfo: ["user=replicator host=", link.upstream.name(), " port=5432 application_name=", host.name()]
-                .concat(),
+            conninfo: ["user=replicator host=", link.upstream.name(), " port=5432 application_name=", name].concat(),
             latest_end: Some(link.latest_end),
         }
     }
 
     fn senders(&self, host: Host, node: &Node) -> Vec<WalSender> {
         let connected: Vec<Host> = self.standbys(host).collect();
+        let members: Vec<Host> = connected.iter().map(|standby| self.member_of(*standby)).collect();
         let sent = node.point().map(|(_, end)| end);
         let row = |standby: &Host| {
             let link = self.sender(host, *standby)?;
             let counts = Some(&node.sync).filter(|_| link.may_be_synchronous);
-            let (sync_state, sync_priority) = counts.unwrap_or(&SyncNames::Nobody).state_of(*standby, &connected);
+            let (sync_state, sync_priority) =
+                counts.unwrap_or(&SyncNames::Nobody).state_of(self.member_of(*standby), &members);
             let behind = link.confirmed < sent && link.confirmed.is_none();
             Some(WalSender {
                 pid: 20_000 + standby.0 as i32,
                 usename: "replicator".to_owned(),
-                application_name: standby.name().to_owned(),
+                application_name: self.member_name(*standby).to_owned(),
                 client_addr: Some(standby.name().to_owned()),
                 state: if behind { "catchup" } else { "streaming" }.to_owned(),
                 sync_state: sync_state.to_owned(),

@@ -38,6 +38,17 @@ impl PgModel {
         self.node_mut(host).supervisor = Supervisor::new();
     }
 
+    /// Takes a snapshot of the disk. A running server's data needs crash recovery there.
+    pub fn copy_disk(&mut self, from: Host, to: Host) {
+        let mut data = self.node(from).data.clone();
+        if let Data::Files(files) = &mut data {
+            files.slots.values_mut().for_each(|slot| slot.active = false);
+        }
+        let (sync, commits_wait) = (self.node(from).sync.clone(), self.node(from).commits_wait);
+        let node = self.node_mut(to);
+        (node.data, node.sync, node.commits_wait) = (data, sync, commits_wait);
+    }
+
     /// The host is up again, with no server running yet.
     pub fn power_on(&mut self, host: Host, now: Moment) {
         self.now = now;

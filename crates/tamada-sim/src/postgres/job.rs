@@ -220,7 +220,7 @@ impl PgModel {
                 vec![Task::StopAndStart(Start { role, limit: *timeout, callback: true })]
             }
             Job::CopySlots { from, slots } => {
-                vec![Task::CopySlots { from: Host::named(from.name.as_str()), slots: slots.clone() }]
+                vec![Task::CopySlots { from: Host::named(&from.host), slots: slots.clone() }]
             }
             Job::Promote { wait } => vec![Task::Promote { wait: *wait }],
             Job::CrashRecovery => vec![Task::SingleUserRecovery],

@@ -72,8 +72,7 @@ impl PgModel {
         }
         link.fed_back = Some(now);
         let upstream = link.upstream;
-        let slot = self.node_mut(upstream).files_mut().and_then(|files| files.slots.get_mut(standby.name()));
-        if let Some(slot) = slot {
+        if let Some(slot) = self.slot_of(standby, upstream) {
             // `catalog_xmin` only moves forward, or is cleared.
             slot.catalog_xmin =
                 reported.map(|reported| slot.catalog_xmin.map_or(reported, |before| before.max(reported)));
@@ -142,7 +141,7 @@ impl PgModel {
         net: &mut dyn Net,
     ) {
         self.node_mut(host).supervisor.copies.follow(&leader.name, feedback_slot);
-        let Some(from) = Host::named(leader.name.as_str()).filter(|from| self.can_query_slots(host, *from, net)) else {
+        let Some(from) = Host::named(&leader.host).filter(|from| self.can_query_slots(host, *from, net)) else {
             return;
         };
         let Some(remote) = self.node(from).files().map(|files| files.slots.clone()) else { return };

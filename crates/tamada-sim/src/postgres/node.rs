@@ -43,7 +43,7 @@ pub(crate) struct Node {
 }
 
 /// The data directory.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) enum Data {
     None,
     /// The remains of an interrupted clone or initdb. The agent reports them as an empty directory.

@@ -188,8 +188,11 @@ impl PgModel {
             return Admission::Refused("the upstream belongs to another cluster");
         }
         let by_slot = self.config.use_slots && ![host, upstream].map(Some).contains(&self.config.remote_site);
-        if by_slot && !files.slots.contains_key(host.name()) {
+        if by_slot && !files.slots.contains_key(self.member_name(host)) {
             return Admission::Refused("its replication slot does not exist");
+        }
+        if by_slot && self.twin_of(host).is_some_and(|twin| self.sender(upstream, twin).is_some()) {
+            return Admission::Refused("its replication slot is active");
         }
         if own.end.1 < files.wal_from {
             return Admission::Refused("requested WAL segment has already been removed");
@@ -284,9 +287,13 @@ impl PgModel {
         self.send(host, net);
     }
 
+    pub(super) fn slot_of(&mut self, standby: Host, upstream: Host) -> Option<&mut Slot> {
+        let name = self.member_name(standby);
+        self.node_mut(upstream).files_mut()?.slots.get_mut(name)
+    }
+
     fn use_slot(&mut self, upstream: Host, standby: Host, active: bool) {
-        let slot = self.node_mut(upstream).files_mut().and_then(|files| files.slots.get_mut(standby.name()));
-        if let Some(slot) = slot {
+        if let Some(slot) = self.slot_of(standby, upstream) {
             slot.active = active;
         }
     }
@@ -399,8 +406,7 @@ impl PgModel {
         if self.sender(upstream, standby).is_none() {
             return;
         }
-        let slot = self.node_mut(upstream).files_mut().and_then(|files| files.slots.get_mut(standby.name()));
-        if let Some(slot) = slot {
+        if let Some(slot) = self.slot_of(standby, upstream) {
             slot.restart_lsn = slot.restart_lsn.max(Some(flushed));
         }
         self.feed_back(standby, connection);

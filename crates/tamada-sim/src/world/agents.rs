@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tamada_core::{Agent, Arm, Effect, Event, Exit, Grantor, HeldLease, Setup};
+use tamada_core::rules::removal;
+use tamada_core::{Agent, Arm, Departure, Effect, Event, Exit, Grantor, HeldLease, LastKeyWrite, Setup};
 use tamada_model::{
     CheckpointFirst, Cluster, CrossSite, Document, FailsafeMode, Job, Me, Mono, Now, PermanentSlot, RemoteMember,
     Settings, Site, Stop, StopMode, SynchronousMode, Tags, WalBytes,
@@ -13,7 +14,9 @@ use tamada_model::{
 use super::{SimEvent, World, backup, consumer};
 use crate::dcs::Client;
 use crate::fault::Cue;
-use crate::member::{AgentEvent, AgentProcess, Guard, Member, ORPHAN, PendingProbe, RequestKind, RunState, Starting};
+use crate::member::{
+    AgentEvent, AgentProcess, Guard, Member, ORPHAN, PendingObservation, PendingProbe, RequestKind, RunState, Starting,
+};
 use crate::script::{Script, Sites, Synchronous};
 use crate::{Clock, Host, Moment};
 
@@ -24,15 +27,23 @@ const COMMAND_LATENCY: (Duration, Duration) = (Duration::from_micros(300), Durat
 /// systemd restarts a failed agent after this delay.
 const RESTART_DELAY: Duration = Duration::from_secs(5);
 
-pub(super) fn new_member(host: Host, clock: Clock, tags: Tags, script: &Script) -> Member {
-    let name = host.name();
+/// A client's ID is unique, and its remainder by this number shows the host.
+const CLIENT_IDS_PER_EPOCH: u64 = 16;
+
+pub(super) fn host_of_client(id: u64) -> Host {
+    Host(((id - 1) % CLIENT_IDS_PER_EPOCH) as usize)
+}
+
+/// `host` gives the addresses, and `named_after` the rest.
+pub(super) fn new_member(host: Host, named_after: Host, clock: Clock, tags: Tags, script: &Script) -> Member {
+    let (name, address) = (named_after.name(), host.name());
     let me = Me {
         name: name.into(),
         scope: "sim".into(),
         tags,
-        site: script.sites.and(Site::new(Sites::of(host))),
-        conn_url: format!("postgres://{name}:5432/postgres"),
-        api_url: format!("http://{name}:8008/patroni"),
+        site: script.sites.and(Site::new(Sites::of(named_after))),
+        conn_url: format!("postgres://{address}:5432/postgres"),
+        api_url: format!("http://{address}:8008/patroni"),
         proxy_url: None,
         may_bootstrap: true,
         has_leaderless_method: false,
@@ -47,6 +58,9 @@ pub(super) fn new_member(host: Host, clock: Clock, tags: Tags, script: &Script) 
         setup: Setup { me, settings, dynamic },
         process: AgentProcess::Dead,
         epoch: 0,
+        reboots: 0,
+        claimant: None,
+        ownership: None,
         dcs: Client::new(name.into(), ttl, host.0 as u64 + 1),
         pending_requests: Default::default(),
         next_request_id: 0,
@@ -197,36 +211,46 @@ impl World {
         member.epoch += 1;
         let since = member.clock.mono(self.now);
         member.process = AgentProcess::Starting(Starting { since, stopping: false });
-        let id = u64::from(member.epoch) * 16 + host.0 as u64 + 1;
-        member.dcs = Client::new(host.name().into(), member.setup.settings.lock_ttl(), id);
+        let id = u64::from(member.epoch) * CLIENT_IDS_PER_EPOCH + host.0 as u64 + 1;
+        member.dcs = Client::new(member.setup.me.name.clone(), member.setup.settings.lock_ttl(), id);
         member.dcs.set_times(member.setup.settings.dcs_timeouts());
         // The guard is still running, or starts with the agent.
         member.guard.alive = true;
+        member.claimant = self.script.has_agent_ids.then(|| super::names::claimant(member));
         self.send_initial_read(host);
     }
 
     fn send_initial_read(&mut self, host: Host) {
         let member = &mut self.members[host.0];
-        let (retry, waited) = (member.setup.settings.retry_timeout, member.waited(self.now));
-        let left = member.orphans_lease().demote_at().since_boot().saturating_sub(waited);
-        let timeout = if left.is_zero() { retry } else { left.min(retry) };
-        let request = member.dcs.read(member.clock.mono(self.now));
+        // A claimant makes one attempt at a time.
+        let is_attempt = |kind: &RequestKind| matches!(kind, RequestKind::InitialRead | RequestKind::MemberKey(..));
+        if member.claimant.is_some() && member.pending_requests.values().any(|pending| is_attempt(&pending.kind)) {
+            return;
+        }
+        let (request, timeout) = (member.dcs.read(member.clock.mono(self.now)), member.startup_timeout(self.now));
         self.send(host, request, RequestKind::InitialRead, timeout);
     }
 
     /// Like the real driver, stops a primary that the previous agent left running before its lease can expire.
     pub(super) fn on_initial_read_failed(&mut self, host: Host) {
+        let member = &self.members[host.0];
+        let is_late = Mono::new(member.waited(self.now)) >= member.orphans_lease().demote_at();
+        self.retry_start(host, is_late.then_some("the DCS is unreachable"));
+    }
+
+    /// With a `cause`, a running primary is stopped first.
+    pub(super) fn retry_start(&mut self, host: Host, cause: Option<&str>) {
         let now = self.now;
         let member = &mut self.members[host.0];
         let (waited, lease) = (Mono::new(member.waited(now)), member.orphans_lease());
-        let late = waited >= lease.demote_at() && !member.setup.settings.pause;
+        let cause = cause.filter(|_| !member.setup.settings.pause);
         let AgentProcess::Starting(starting) = &mut member.process else {
             return;
         };
         let facts = self.pg.facts(host, member.clock.now(now), None);
-        if late && facts.may_be_writable() && !starting.stopping {
+        if let Some(cause) = cause.filter(|_| facts.may_be_writable() && !starting.stopping) {
             starting.stopping = true;
-            self.trace.record(now, Some(host), || "stops the running primary, because the DCS is unreachable".into());
+            self.trace.record(now, Some(host), || format!("stops the running primary, because {cause}"));
             let stop = Stop {
                 mode: StopMode::Fast,
                 checkpoint: CheckpointFirst::No,
@@ -253,10 +277,22 @@ impl World {
             AgentProcess::Starting(starting) if !starting.stopping => {}
             AgentProcess::Starting(_) | AgentProcess::Dead | AgentProcess::Up(_) => return,
         }
+        if removal::due(cluster, &self.members[host.0].setup.me.name).is_some() {
+            self.retire(host, "is refused, because the member was removed");
+        } else if self.script.has_agent_ids {
+            self.read_configuration(host, cluster);
+            self.claim_name(host, cluster);
+        } else {
+            self.join(host, cluster, false);
+        }
+    }
+
+    /// The agent has its name, and begins its HA cycles.
+    pub(super) fn join(&mut self, host: Host, cluster: &Cluster, may_be_outdated: bool) {
         self.with_pg(|pg, now, _| pg.adopt(host, now));
         let member = &mut self.members[host.0];
         let setup = member.setup.clone();
-        let agent = Agent::new(setup);
+        let agent = Agent::new(setup).with_outdated_data(may_be_outdated);
         member.report = Some(Arc::new(agent.report(member.clock.now(self.now))));
         member.process = AgentProcess::Up(Box::new(agent));
         member.config = None;
@@ -273,6 +309,7 @@ impl World {
         self.trace.record(now, Some(host), || format!("the agent {how}"));
         member.process = AgentProcess::Dead;
         member.epoch += 1;
+        (member.claimant, member.ownership) = (None, None);
         member.pending_requests.clear();
         member.deferred.retain(|event| matches!(event, SimEvent::Postgres(..) | SimEvent::Guard { .. }));
         member.tick = None;
@@ -283,7 +320,15 @@ impl World {
         self.with_invariants(|invariants, _| invariants.on_agent_exit(host));
     }
 
-    fn exit_agent(&mut self, host: Host, exit_agent: Exit) {
+    pub(super) fn exit_agent(&mut self, host: Host, exit_agent: Exit) {
+        let agent = self.members[host.0].agent();
+        let last_write = agent.and_then(Agent::last_key_write);
+        let is_removed = last_write == Some(LastKeyWrite::Delete)
+            || agent.is_some_and(|agent| matches!(agent.state().exit.departure, Some(Departure::Removed(_))));
+        self.leave_name(host, last_write);
+        if is_removed {
+            return self.retire(host, "exits, because the member was removed");
+        }
         self.kill_agent(host, "exits");
         let epoch = self.members[host.0].epoch;
         let again = match exit_agent {
@@ -324,7 +369,9 @@ impl World {
 
     pub(super) fn deliver(&mut self, host: Host, mut event: Event) {
         self.mutation.falsify(&mut event, self.members[host.0].cluster().map(Arc::as_ref));
-        if let Event::Observed { cluster: Ok(cluster), .. } = &event {
+        if let Event::Observed { cluster: Ok(cluster), postgres, .. } = &event
+            && self.members[host.0].agent().is_some_and(|agent| agent.may_reconfigure(cluster, postgres))
+        {
             let cluster = cluster.clone();
             self.follow_configuration(host, &cluster);
         }
@@ -347,14 +394,22 @@ impl World {
     }
 
     fn follow_configuration(&mut self, host: Host, cluster: &Cluster) {
+        if self.read_configuration(host, cluster) {
+            self.configure_postgres(host);
+            self.set_up(host);
+        }
+    }
+
+    /// Returns whether the configuration has changed.
+    fn read_configuration(&mut self, host: Host, cluster: &Cluster) -> bool {
         let member = &mut self.members[host.0];
         let Some(config) = cluster.config.as_ref().filter(|config| member.config.as_ref() != Some(&config.version))
         else {
-            return;
+            return false;
         };
         member.config = Some(config.version.clone());
         if member.setup.dynamic == *config.value || config.value.is_empty() {
-            return;
+            return false;
         }
         member.setup.dynamic = (*config.value).clone();
         let paused = std::mem::replace(&mut member.setup.settings, settings(&config.value)).pause;
@@ -364,8 +419,7 @@ impl World {
         }
         let member = &mut self.members[host.0];
         member.dcs.set_times(member.setup.settings.dcs_timeouts());
-        self.configure_postgres(host);
-        self.set_up(host);
+        true
     }
 
     fn configure_postgres(&mut self, host: Host) {
@@ -410,6 +464,9 @@ impl World {
             Effect::Dcs { write, timeout } => {
                 self.trace.record(self.now, Some(host), || format!("DCS write: {write:?}"));
                 self.write(host, &write, timeout);
+            }
+            Effect::PublishMember { record, timeout } if self.script.has_agent_ids => {
+                self.publish(host, *record, timeout)
             }
             Effect::PublishMember { record, timeout } => self.touch(host, &Arc::from(record), timeout),
             Effect::Command(command) => {
@@ -476,7 +533,12 @@ impl World {
         };
         let request = member.dcs.read(now.mono);
         let until = now.mono + PROBE_TIMEOUT.min(timeout);
-        self.send(host, request, RequestKind::Observe { asked_at: now.mono, until, facts }, timeout);
+        self.send(
+            host,
+            request,
+            RequestKind::Observe(PendingObservation { asked_at: now.mono, until, facts }),
+            timeout,
+        );
     }
 }
 
@@ -503,6 +565,13 @@ fn cue_of(host: Host, job: &Job) -> Cue {
 }
 
 impl Member {
+    /// A request of a starting agent must not delay the stop of a running primary.
+    pub(super) fn startup_timeout(&self, at: Moment) -> Duration {
+        let retry = self.setup.settings.retry_timeout;
+        let left = self.orphans_lease().demote_at().since_boot().saturating_sub(self.waited(at));
+        if left.is_zero() { retry } else { left.min(retry) }
+    }
+
     fn waited(&self, at: Moment) -> Duration {
         match &self.process {
             AgentProcess::Starting(starting) => self.clock.mono(at).since(starting.since),

@@ -26,7 +26,8 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 impl World {
     pub(super) fn begin_clients(&mut self) {
         let roaming = Client { pinned_to: None, at: Host(0), waits_for: None };
-        self.clients = self.hosts().map(|host| Client { pinned_to: Some(host), ..roaming.clone() }).collect();
+        self.clients =
+            self.members.iter().map(|member| Client { pinned_to: Some(member.host), ..roaming.clone() }).collect();
         self.clients.push(roaming);
         for number in 0..self.clients.len() {
             self.next_write(number);

@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_core::{DcsWrite, Event, GrantedTtl, WriteOutcome};
-use tamada_model::{Member as Record, Mono, PostgresFacts, Probe};
+use tamada_model::{Cluster, Member as Record, PostgresFacts, Probe};
 
 use super::{SimEvent, World};
 use crate::dcs::{Changed, Changes, NextStep, Request, Response};
 use crate::fault::Cue;
-use crate::member::{AgentProcess, PendingProbe, PendingRequest, RequestKind, RunState};
+use crate::member::{AgentProcess, PendingObservation, PendingProbe, PendingRequest, RequestKind, RunState};
 use crate::net::{Delivery, Endpoint, Traffic};
 use crate::script::TtlLimit;
 use crate::{Host, Moment};
@@ -24,6 +24,7 @@ impl World {
     pub(super) fn write(&mut self, host: Host, write: &DcsWrite, timeout: Duration) {
         match write {
             DcsWrite::SetSync { sync, .. } if sync.fast_failover.revoking => self.cue(Cue::Marks),
+            DcsWrite::SetSync { sync, .. } if !sync.standbys.is_empty() => self.cue(Cue::ListsStandby),
             DcsWrite::TakeOver(_) => self.cue(Cue::TakesOver),
             _ => {}
         }
@@ -42,7 +43,9 @@ impl World {
         if member.dcs.refuses(write, now) {
             return self.deliver_later(host, Duration::ZERO, Event::WriteDone(WriteOutcome::Conflict));
         }
-        let (request, kind) = (member.dcs.write(write, now), RequestKind::Write { renews: write.requests_lock() });
+        let acquires = matches!(write, DcsWrite::Acquire | DcsWrite::Take | DcsWrite::TakeOver(_));
+        let (request, kind) =
+            (member.dcs.write(write, now), RequestKind::Write { renews: write.requests_lock(), acquires });
         self.post(host, PendingRequest { request, sent_at, deadline, kind });
     }
 
@@ -62,7 +65,7 @@ impl World {
     }
 
     /// Sends one message of an operation that may take several.
-    fn post(&mut self, host: Host, pending: PendingRequest) {
+    pub(super) fn post(&mut self, host: Host, pending: PendingRequest) {
         let (now, request) = (self.now, pending.request.clone());
         // An agent that was frozen between two messages may already be past the deadline.
         let deadline = pending.deadline.max(now);
@@ -134,29 +137,29 @@ impl World {
         match (member.dcs.on_response(&request, response, mono), kind) {
             (NextStep::Send(request), kind) => self.post(to, PendingRequest { request, sent_at, deadline, kind }),
             (NextStep::Cluster(cluster), RequestKind::InitialRead) => self.on_initial_read(to, &cluster),
-            (NextStep::Cluster(cluster), RequestKind::Observe { asked_at, until, facts }) => {
+            (NextStep::Cluster(cluster), RequestKind::Observe(pending)) => {
                 // A DCS with a limit reveals it when a client connects, as ZooKeeper does.
                 if self.script.ttl_limit != TtlLimit::None {
                     let granted = self.script.ttl_limit.grant(member.setup.settings.lock_ttl());
                     self.report_granted_ttl(to, granted);
                 }
-                self.observed(to, (asked_at, until), Ok(cluster), facts)
+                self.check_name(to, pending, cluster, deadline)
             }
-            (NextStep::Written(outcome), RequestKind::Write { renews }) => {
-                self.trace.record(self.now, Some(to), || format!("DCS result: {outcome:?}"));
-                if renews && outcome == WriteOutcome::Done {
-                    let granted = member.dcs.granted_ttl();
-                    member.renewed = Some((sent_at, granted.min(member.setup.settings.lock_ttl())));
-                    self.report_granted_ttl(to, granted);
-                }
-                self.deliver(to, Event::WriteDone(outcome));
+            (NextStep::Written(outcome), RequestKind::Write { acquires: true, .. }) if member.ownership.is_some() => {
+                self.confirm_lock(to, outcome, sent_at, deadline)
+            }
+            (NextStep::Written(outcome), RequestKind::Write { renews, .. }) => {
+                self.write_ended(to, outcome, renews.then_some(sent_at))
+            }
+            (NextStep::Written(outcome), RequestKind::MemberKey(write, purpose)) => {
+                self.key_write_ended(to, &write, purpose, outcome)
             }
             (NextStep::Written(_), RequestKind::Touch) => self.deliver(to, Event::MemberPublished),
             (NextStep::Cluster(_), RequestKind::ReadBefore(write)) => self.post_write(to, &write, sent_at, deadline),
             // The client has recovered the lock after a loss of data.
             (
                 NextStep::Written(_),
-                kind @ (RequestKind::InitialRead | RequestKind::Observe { .. } | RequestKind::ReadBefore(_)),
+                kind @ (RequestKind::InitialRead | RequestKind::Observe(_) | RequestKind::ReadBefore(_)),
             ) => {
                 let request = member.dcs.read(mono);
                 self.post(to, PendingRequest { request, sent_at, deadline, kind });
@@ -168,10 +171,25 @@ impl World {
                 }
                 self.request_failed(to, &request, kind, "the DCS was restored or replaced");
             }
-            (NextStep::Cluster(_), RequestKind::Write { .. } | RequestKind::Touch | RequestKind::KeepAlive) => {
+            (
+                NextStep::Cluster(_),
+                RequestKind::Write { .. } | RequestKind::Touch | RequestKind::MemberKey(..) | RequestKind::KeepAlive,
+            ) => {
                 unreachable!("a write is answered with a result")
             }
         }
+    }
+
+    /// `sent_at` is given for a request for the lock.
+    pub(super) fn write_ended(&mut self, host: Host, outcome: WriteOutcome, sent_at: Option<Moment>) {
+        self.trace.record(self.now, Some(host), || format!("DCS result: {outcome:?}"));
+        if let Some(sent_at) = sent_at.filter(|_| outcome == WriteOutcome::Done) {
+            let member = &mut self.members[host.0];
+            let granted = member.dcs.granted_ttl();
+            member.renewed = Some((sent_at, granted.min(member.setup.settings.lock_ttl())));
+            self.report_granted_ttl(host, granted);
+        }
+        self.deliver(host, Event::WriteDone(outcome));
     }
 
     /// Skips an event that would change nothing, to keep runs fast.
@@ -198,9 +216,11 @@ impl World {
         let outcome = self.members[host.0].dcs.on_timeout(request);
         match kind {
             RequestKind::InitialRead => self.on_initial_read_failed(host),
-            RequestKind::Observe { asked_at, until, facts } => {
-                self.observed(host, (asked_at, until), Err(reason.into()), facts)
+            RequestKind::Observe(pending) => self.observed(host, pending, Err(reason.into())),
+            RequestKind::Write { acquires: true, .. } if self.members[host.0].ownership.is_some() => {
+                self.confirm_lock(host, outcome, self.now, self.now)
             }
+            RequestKind::MemberKey(write, purpose) => self.key_write_ended(host, &write, purpose, outcome),
             RequestKind::Write { .. } | RequestKind::ReadBefore(_) => {
                 self.trace.record(self.now, Some(host), || format!("DCS timeout: {outcome:?}"));
                 self.deliver(host, Event::WriteDone(outcome));
@@ -210,13 +230,8 @@ impl World {
         }
     }
 
-    fn observed(
-        &mut self,
-        host: Host,
-        (asked_at, until): (Mono, Mono),
-        cluster: Result<Arc<tamada_model::Cluster>, String>,
-        probe: PendingProbe,
-    ) {
+    pub(super) fn observed(&mut self, host: Host, pending: PendingObservation, cluster: Result<Arc<Cluster>, String>) {
+        let PendingObservation { asked_at, until, facts: probe } = pending;
         let now = self.members[host.0].now(self.now);
         self.pg.set_time(self.now);
         let postgres = match probe {
@@ -224,10 +239,12 @@ impl World {
             PendingProbe::Late { leader_timeline } => Arc::new(self.pg.probe(host, now, leader_timeline)),
         };
         let waits = if is_unresponsive(&postgres) { now.mono.until(until) } else { Duration::ZERO };
-        let event = Event::Observed { asked_at, cluster, postgres };
-        match waits.is_zero() {
-            true => self.deliver(host, event),
-            false => self.deliver_later(host, waits, event),
+        let loss = self.name_loss(host).map(Event::NameLost);
+        for event in loss.into_iter().chain([Event::Observed { asked_at, cluster, postgres }]) {
+            match waits.is_zero() {
+                true => self.deliver(host, event),
+                false => self.deliver_later(host, waits, event),
+            }
         }
     }
 
@@ -253,7 +270,7 @@ impl World {
         }
         if changes.has(Changed::Leader) {
             let leader = self.dcs.leader().map(|(name, _)| name.to_string());
-            if let Some(winner) = leader.as_deref().and_then(|name| self.host(name)) {
+            if let Some(winner) = self.lock_holder() {
                 self.cue(Cue::WinsLock(winner));
             }
             self.trace.record(self.now, None, || format!("leader key: {}", leader.unwrap_or("none".into())));

@@ -37,8 +37,12 @@ struct Watch {
 
 impl World {
     pub(super) fn watch_hosts(&mut self, watcher: Host, hosts: &[WatchedHost]) {
-        let hosts: BTreeMap<Host, bool> =
-            hosts.iter().filter_map(|host| Some((self.host(host.name.as_str())?, host.is_leader))).collect();
+        let hosts: BTreeMap<Host, bool> = hosts
+            .iter()
+            .filter_map(|host| {
+                Some((self.host(host.name.as_str()).or(Host::named(host.name.as_str()))?, host.is_leader))
+            })
+            .collect();
         self.detectors.watches.retain(|(by, host), _| *by != watcher || hosts.contains_key(host));
         for (host, is_leader) in hosts {
             self.detectors.watches.entry((watcher, host)).or_default().timeout =
@@ -97,7 +101,7 @@ impl World {
 
     fn report_silence(&mut self, watcher: Host) {
         let silent = self.detectors.watches.iter().filter(|((by, _), watch)| *by == watcher && watch.is_silent);
-        let names: Vec<&str> = silent.map(|((_, host), _)| host.name()).collect();
+        let names: Vec<&str> = silent.map(|((_, host), _)| self.pg.member_name(*host)).collect();
         self.trace.record(self.now, Some(watcher), || format!("silent hosts: [{}]", names.join(", ")));
         self.deliver(watcher, Event::Silent(names.into_iter().map(Into::into).collect()));
     }

@@ -6,7 +6,7 @@ use tamada_core::Event;
 
 use super::{Resume, SimEvent, World};
 use crate::dcs::DcsModel;
-use crate::fault::{Cue, DeletedKey, Fault, Operation, RemoteSiteFault, Trigger};
+use crate::fault::{AffectedHosts, Cue, DeletedKey, Fault, Operation, RemoteSiteFault, Trigger};
 use crate::member::RunState;
 use crate::net::{Endpoint, LinkFault, Rule};
 use crate::{Host, Moment};
@@ -71,6 +71,7 @@ impl World {
                 self.dcs_faults.down += 1;
             }
             Fault::StepWallClock(host, by) => self.members[host.0].clock.wall_error += by,
+            Fault::CloneHost(_) => self.clone_host(),
             Fault::KillPostgres(host) => self.with_pg(|pg, now, _| pg.kill_postmaster(host, now)),
             Fault::CrashBackend(host) => self.with_pg(|pg, now, _| pg.crash_backend(host, now)),
             Fault::FreezePostgres(host) => self.pg.freeze(host),
@@ -119,6 +120,7 @@ impl World {
             }
             Fault::Suspend(host) => self.wake(host),
             Fault::PowerOff(host) => self.power_on(host),
+            Fault::CloneHost(_) => self.notice_clone(),
             Fault::Blackout => {
                 let mut parts: Vec<Resume> = self.hosts().map(Resume::Host).collect();
                 parts.push(Resume::Dcs);
@@ -175,13 +177,14 @@ impl World {
                 | Operation::DemoteCluster
                 | Operation::Restart(_)
                 | Operation::Reinitialize(_)
+                | Operation::Remove(_)
                 | Operation::PgCtlPromote(_)
                 | Operation::PgCtlStop(_),
             ) => {}
         }
     }
 
-    /// Skips faults that no agent could survive. An agent and its guard fail together only if there is a kernel
+    /// Skips faults of a host that does not exist, and those that no agent could survive. An agent and its guard fail together only if there is a kernel
     /// watchdog. `/initialize` is not deleted while there is no leader to rewrite it, because only an operator could
     /// repair that.
     fn can_happen(&self, fault: &Fault) -> bool {
@@ -190,6 +193,12 @@ impl World {
         }
         // A primary in quorum failsafe mode relies on `/sync`, and the other members would no longer know its content.
         if fault.deletes(DeletedKey::Sync) && self.has_failsafe_by_quorum() {
+            return false;
+        }
+        if let AffectedHosts::These([Some(host), None]) = fault.affected_hosts()
+            && !matches!(fault, Fault::Net(_))
+            && !self.is_present(host)
+        {
             return false;
         }
         let Some(member) = fault.target_host().map(|host| &self.members[host.0]) else {
@@ -280,6 +289,7 @@ impl World {
         self.with_pg(|pg, now, _| pg.power_off(host, now));
         let member = &mut self.members[host.0];
         member.host_state = RunState::Off;
+        member.reboots += 1;
         member.agent_state = RunState::Running;
         member.deferred.clear();
         // The guard's state is on tmpfs, and is lost with the power.
@@ -288,8 +298,8 @@ impl World {
         member.watchdog = None;
     }
 
-    fn power_on(&mut self, host: Host) {
-        if self.members[host.0].host_state == RunState::Off {
+    pub(super) fn power_on(&mut self, host: Host) {
+        if self.members[host.0].host_state == RunState::Off && self.is_present(host) {
             self.members[host.0].host_state = RunState::Running;
             self.with_pg(|pg, now, _| pg.power_on(host, now));
             self.start_again(host);

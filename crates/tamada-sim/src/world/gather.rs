@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_core::{Event, Fact, FailsafeAcks, FailsafeQuery, Gathered, PeerQuery, RequestId};
-use tamada_model::{FailsafeResponse, MemberName, PeerResponse, Reply, ReplyBody, Request};
+use tamada_model::{FailsafeResponse, PeerResponse, Reply, ReplyBody, Request};
 use tamada_wire::{json, rest};
 
 use super::World;
@@ -18,6 +18,11 @@ const LOCAL_LATENCY: (Duration, Duration) = (Duration::from_micros(200), Duratio
 
 /// Operators' requests use other IDs.
 const FAILSAFE_REQUEST_ID: RequestId = 0;
+
+/// The host in an `api_url`.
+pub(super) fn host_at(api_url: &str) -> Option<Host> {
+    Host::named(api_url.strip_prefix("http://")?.split_once(':')?.0)
+}
 
 impl World {
     pub(super) fn gather(&mut self, host: Host, facts: &BTreeSet<Fact>) {
@@ -70,9 +75,9 @@ impl World {
         delay
     }
 
-    fn ask_peer(&mut self, host: Host, question: &PeerQuery) -> (Duration, PeerResponse) {
+    pub(super) fn ask_peer(&mut self, host: Host, question: &PeerQuery) -> (Duration, PeerResponse) {
         let timed_out = PeerResponse::Unreachable { error: "no answer in time".into() };
-        let Some(peer) = self.host(question.name.as_str()) else {
+        let Some(peer) = host_at(&question.api_url) else {
             return (question.timeout, timed_out);
         };
         let trip = self.net.round_trip(Endpoint::Host(host), Endpoint::Host(peer), Traffic::Rest);
@@ -99,8 +104,8 @@ impl World {
     fn request_failsafe_acks(&mut self, host: Host, question: &FailsafeQuery, asked: &mut Gathered) -> Duration {
         let mut delay = Duration::ZERO;
         let mut answers = BTreeMap::new();
-        for name in question.members.keys() {
-            let (took, answer) = self.request_failsafe_ack(host, name, question);
+        for (name, api_url) in &question.members {
+            let (took, answer) = self.request_failsafe_ack(host, api_url, question);
             self.trace.record(self.now, Some(host), || format!("POST /failsafe to {name}: {answer:?}"));
             delay = delay.max(took);
             answers.insert(name.clone(), answer);
@@ -114,11 +119,11 @@ impl World {
     fn request_failsafe_ack(
         &mut self,
         host: Host,
-        name: &MemberName,
+        api_url: &str,
         question: &FailsafeQuery,
     ) -> (Duration, FailsafeResponse) {
         let timed_out = |reason: &str| FailsafeResponse::Refused { reason: reason.to_owned() };
-        let Some(peer) = self.host(name.as_str()) else {
+        let Some(peer) = host_at(api_url) else {
             return (question.timeout, timed_out("no such host"));
         };
         let there = self.net.one_way(Endpoint::Host(host), Endpoint::Host(peer), Traffic::Rest);

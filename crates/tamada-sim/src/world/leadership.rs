@@ -93,7 +93,7 @@ impl World {
         }
         let text = self.dcs.raw(keys::FAILOVER).unwrap_or_default();
         let Some(request) = keys::parse_failover(text.as_bytes()) else { return };
-        let candidate = request.candidate.as_ref().and_then(|candidate| self.host(candidate.as_str()));
+        let candidate = request.candidate.as_ref().and_then(|candidate| Host::named(candidate.as_str()));
         self.leadership.nominations.extend(candidate.map(|host| Nomination { host, how: request.kind(), until: None }));
     }
 
@@ -115,6 +115,7 @@ impl World {
 
     /// The requests for this member that its agent may still believe in. A DCS request times out after `retry_timeout`.
     fn nominations_of(&self, host: Host) -> impl Iterator<Item = Nomination> {
+        let host = self.pg.member_of(host);
         let one_cycle = Duration::from_secs_f64(self.script.settings.retry_timeout);
         let counts =
             move |nominations: &&Nomination| nominations.until.is_none_or(|until| self.now.since(until) <= one_cycle);
@@ -152,7 +153,7 @@ impl World {
     /// Whether a switchover away from this member is requested.
     pub(crate) fn is_switched_away(&self, host: Host) -> bool {
         let request = self.dcs.raw(keys::FAILOVER).and_then(|text| keys::parse_failover(text.as_bytes()));
-        request.and_then(|request| request.leader).is_some_and(|leader| leader.as_str() == host.name())
+        request.and_then(|request| request.leader).is_some_and(|leader| leader.as_str() == self.pg.member_name(host))
     }
 
     /// Whether the member took the lock in a manual failover, which accepts data loss.
@@ -161,6 +162,7 @@ impl World {
     }
 
     fn holder_nominations_of(&self, host: Host) -> impl Iterator<Item = &Nomination> {
+        let host = self.pg.member_of(host);
         self.leadership.holder_nominations.iter().filter(move |nominations| nominations.host == host)
     }
 }

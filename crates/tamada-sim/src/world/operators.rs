@@ -10,7 +10,6 @@ use tamada_wire::keys;
 use super::{SimEvent, World};
 use crate::Host;
 use crate::fault::{Operation, Switch};
-use crate::member::Member;
 use crate::script::{Synchronous, Tag};
 
 impl World {
@@ -20,7 +19,7 @@ impl World {
             Operation::Switchover { to } => {
                 // The tools refuse a switchover if there is no leader.
                 if let Some(leader) = leader {
-                    let candidate = to.map(|host| host.name().into());
+                    let candidate = to.map(|host| self.pg.member_name(host).into());
                     self.request_failover(FailoverRequest {
                         leader: Some(leader),
                         candidate,
@@ -31,12 +30,14 @@ impl World {
             }
             // A failover to a member tagged `nofailover` would leave the cluster without a leader.
             Operation::Failover { to } if self.is_tagged(to) => {}
+            // The tools refuse a candidate that is no member.
+            Operation::Failover { to } if self.host(self.pg.member_name(to)).is_none() => {}
             // The candidate might not reach the primary that runs in failsafe mode. The manual tells operators to check
             // for one first.
             Operation::Failover { .. } if self.has_primary_without_lock() => {}
             Operation::Failover { to } => self.request_failover(FailoverRequest {
                 leader: None,
-                candidate: Some(to.name().into()),
+                candidate: Some(self.pg.member_name(to).into()),
                 site: None,
                 scheduled_at: None,
             }),
@@ -47,6 +48,7 @@ impl World {
                 self.with_invariants(|invariants, _| invariants.allow_data_removal(host));
                 self.request(host, number, Request::Reinitialize(Reinitialize::default()));
             }
+            Operation::Remove(host) => self.remove_member(host),
             Operation::Pause => self.patch_config(&[("pause", true.into())]),
             Operation::PromoteCluster => self.set_standby_cluster(Value::Null),
             Operation::DemoteCluster => self.set_standby_cluster(self.source()),
@@ -72,8 +74,7 @@ impl World {
     }
 
     pub(super) fn has_failsafe_by_quorum(&self) -> bool {
-        let by_quorum = |member: &Member| member.setup.settings.failsafe_mode == FailsafeMode::Quorum;
-        self.members.iter().any(by_quorum)
+        self.hosts().any(|host| self.members[host.0].setup.settings.failsafe_mode == FailsafeMode::Quorum)
     }
 
     fn request(&mut self, host: Host, number: usize, request: Request) {
@@ -138,14 +139,19 @@ impl World {
             Tag::SyncPriority(priority) => ("sync_priority".to_owned(), (*priority).into()),
             Tag::ReplicateFrom(upstream) => ("replicatefrom".to_owned(), upstream.name().into()),
         };
-        let others = self.script.tags.iter().filter(|(tagged, _)| *tagged == host).map(|(_, other)| tag(other));
+        let others = self
+            .script
+            .tags
+            .iter()
+            .filter(|(tagged, _)| *tagged == self.pg.member_of(host))
+            .map(|(_, other)| tag(other));
         let nofailover = (nofailover == Switch::On).then(|| ("nofailover".to_owned(), true.into()));
         Tags(others.chain(nofailover).collect())
     }
 
     /// Whether the script tags the member `nofailover`. Temporary changes by operators are ignored.
     pub(crate) fn is_tagged(&self, host: Host) -> bool {
-        self.script.nofailover.contains(&host)
+        self.script.nofailover.contains(&self.pg.member_of(host))
     }
 
     pub(super) fn untag(&mut self, host: Host) {

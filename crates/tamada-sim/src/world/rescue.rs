@@ -72,8 +72,8 @@ impl World {
         }
         match self.dcs.leader() {
             None => self.leaderless_impasse(),
-            Some((leader, _)) => {
-                let leader = self.host(leader.as_str())?;
+            Some(_) => {
+                let leader = self.lock_holder()?;
                 // In a standby cluster the leader is checked first, because the other members will be cloned from it.
                 let source = self.current_source().unwrap_or(leader);
                 let others = self.hosts().filter(|host| *host != leader && self.pg.data(*host).is_some());
@@ -105,7 +105,7 @@ impl World {
         let best = with_data.iter().copied().max_by_key(rank)?;
         // Without `/initialize`, the agents of standbys refuse to start. If they are running, the next leader rewrites
         // the key.
-        let an_agent_is_down = self.members.iter().any(|member| member.agent().is_none());
+        let an_agent_is_down = self.hosts().any(|host| self.members[host.0].agent().is_none());
         let lacks_initialize_key = named.is_none() && an_agent_is_down;
         if lacks_initialize_key && !with_data.iter().any(|host| self.will_write_initialize_key(*host)) {
             return Some(Impasse::NoInitializeKey(best));
@@ -142,7 +142,12 @@ impl World {
     /// Whether the member was a synchronous standby, was re-cloned since, and has not caught up.
     fn is_incomplete_reclone(&self, host: Host) -> bool {
         let lacks_some = self.timeline_and_end(host).is_none_or(|(_, end)| end < self.published());
-        self.reports(host, "has not caught up since it was cloned") && lacks_some
+        self.reports(host, "has not caught up since it was cloned") && (lacks_some || self.has_succeeded_twin(host))
+    }
+
+    /// Whether the agent has taken its name from a twin, and has not caught up since. It neither leads nor votes.
+    pub(crate) fn has_succeeded_twin(&self, host: Host) -> bool {
+        self.pg.twin_of(host).is_some() && self.members[host.0].report.as_ref().is_some_and(|report| report.restored)
     }
 
     /// Whether another member is on a newer timeline that the last leader published. If that member is ineligible, no
@@ -159,7 +164,7 @@ impl World {
 
     /// Whether the member is missing from `/failsafe`, and a member listed there cannot answer.
     fn waits_for_elector(&self, host: Host) -> bool {
-        let names = |text: &str, host: Host| text.contains(&format!("{:?}:", host.name()));
+        let names = |text: &str, host: Host| text.contains(&format!("{:?}:", self.pg.member_name(host)));
         let text = self.dcs.raw(FAILSAFE).filter(|text| !names(text, host));
         let is_unresponsive = |other: &Host| self.members[other.0].agent().is_none();
         text.is_some_and(|text| self.hosts().any(|other| names(text, other) && is_unresponsive(&other)))
@@ -177,7 +182,7 @@ impl World {
             return false;
         }
         let Some(sync) = self.sync_key() else { return true };
-        let includes = |host: &Host| sync.includes(&MemberName::new(host.name()));
+        let includes = |host: &Host| sync.includes(&MemberName::new(self.pg.member_name(*host)));
         match self.script.synchronous {
             // The key still applies if a quorum may have acknowledged a primary in failsafe mode, or if no member can
             // read the mode.
@@ -200,10 +205,11 @@ impl World {
                         && !self.reports_real_divergence(*other)
                 };
                 let others = || self.hosts().filter(|other| *other != host && includes(other));
-                let votes =
-                    others().filter(|other| not_ahead(other) && self.members[other.0].agent().is_some()).count();
+                let may_vote =
+                    |other: &Host| self.members[other.0].agent().is_some() && !self.has_succeeded_twin(*other);
+                let votes = others().filter(|other| not_ahead(other) && may_vote(other)).count();
                 // The former leader needs no votes, unless another member is ahead of it.
-                let led = sync.leader.as_ref().is_some_and(|leader| leader.as_str() == host.name());
+                let led = sync.leader.as_ref().is_some_and(|leader| leader.as_str() == self.pg.member_name(host));
                 let led = led && others().all(|other| !self.pg.has_intact_data(other) || not_ahead(&other));
                 led || votes >= sync.quorum as usize + usize::from(!includes(&host))
             }
@@ -389,7 +395,7 @@ impl World {
             Impasse::SystemIdMismatch(host) if self.is_standby_leader(host) => self.recreate_cluster(),
             Impasse::SystemIdMismatch(host) => self.with_pg(|pg, now, _| pg.wipe_data(host, now)),
             Impasse::Tagged(host) => {
-                self.script.nofailover.retain(|tagged| *tagged != host);
+                self.script.nofailover.retain(|tagged| *tagged != self.pg.member_of(host));
                 self.operator(number, Operation::Tag { host, nofailover: Switch::Off });
             }
             Impasse::Behind(host) | Impasse::OnlyCopy(host) => self.operator(number, Operation::Failover { to: host }),

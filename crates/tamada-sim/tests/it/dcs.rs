@@ -174,14 +174,10 @@ fn locked<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
 }
 
 async fn conforms(model: Arc<Model>, except: &[&str]) {
-    // The model has no auxiliary key, on which no decision depends, and no key of a recovery or an upgrade, which no
+    // The client has no request for an auxiliary key, which the simulator writes directly. There is no key of a recovery or an upgrade, which no
     // simulated operator requests.
-    let not_modelled = [
-        "an_auxiliary_key_is_compared_swapped_and_notified",
-        "each_operation_is_read_back_and_notified",
-        "of_many_agents_with_one_name_only_one_gets_the_key",
-        "a_member_key_is_taken_only_from_the_named_agent",
-    ];
+    let not_modelled =
+        ["an_auxiliary_key_is_compared_swapped_and_notified", "each_operation_is_read_back_and_notified"];
     conformance::run_except(model, &[except, &not_modelled].concat()).await;
 }
 

@@ -2,6 +2,7 @@
 
 mod dcs;
 mod fast_failover;
+mod membership;
 mod partitions;
 mod promotions;
 mod seeds;

@@ -161,15 +161,14 @@ impl Dcs for Member {
         self.write(|client, now| client.write(&DcsWrite::Release { last }, now))
     }
 
-    /// Simulated members have distinct names.
     fn take_member(
         &self,
         record: &tamada_model::Member,
-        _: Option<tamada_model::AgentId>,
+        previous: Option<tamada_model::AgentId>,
         _timeout: Duration,
     ) -> BoxFuture<'_, WriteResult> {
         let mut client = locked(&self.client);
-        let request = client.touch(&Arc::new(record.clone()), self.world.mono());
+        let request = client.take(&Arc::new(record.clone()), previous, self.world.mono());
         let known = client.done_at();
         drop(client);
         match request {

@@ -1,0 +1,30 @@
+//! The exemptions for a cloned host. Each is a limit in `docs/operate/members.md` or `docs/guarantees.md`.
+
+use crate::wal::Branch;
+use crate::world::World;
+use crate::{Host, Moment};
+
+/// An agent that starts after its twin's lease has ended cannot know of the twin. Like a host restored from a snapshot,
+/// it may lack commits that its member has confirmed.
+pub fn is_like_a_snapshot(world: &World) -> bool {
+    world.has_unaware_successor()
+}
+
+/// In failsafe mode an agent runs on after its key has expired. A twin that reaches the DCS but not that agent takes the
+/// name, and knows nothing of its lease or of its acknowledgements.
+pub fn may_ignore_failsafe(world: &World) -> bool {
+    world.script.has_failsafe() && world.name_has_moved()
+}
+
+/// If the keys of a leader that is cut off vanish early, its twin takes the last renewal for its own.
+pub fn follows_vanished_keys(one: Host, other: Host, vanished_until: Option<Moment>, world: &World) -> bool {
+    world.pg.twin_of(one) == Some(other) && vanished_until.is_some_and(|until| world.now < until)
+}
+
+/// The copy of a primary continues its timeline, if only with the checkpoint of a crash recovery. No history file shows
+/// that fork, so no agent can find it.
+pub fn has_forked_a_timeline(world: &World) -> bool {
+    let wal = world.pg.wal();
+    let keeps_id = |branch: &Branch| branch.parent.is_some_and(|(parent, _)| wal.timeline(parent) == branch.timeline);
+    world.script.twins().is_some() && wal.branches().iter().any(keeps_id)
+}
