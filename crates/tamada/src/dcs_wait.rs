@@ -25,7 +25,7 @@ use tamada_services::vip;
 
 use crate::configuration::Configuration;
 use crate::name::{Attempt, Claimant};
-use crate::roster::removal::{self, Admission};
+use crate::removal::{self, Admission};
 use crate::runtime::FatalError;
 use crate::signals::{Signal, Signals};
 

@@ -18,7 +18,7 @@ use tokio::sync::{mpsc, watch};
 use crate::agent_handle::PendingRequest;
 use crate::configuration::{Change, Configuration};
 use crate::execute::Executor;
-use crate::roster::removal;
+use crate::removal;
 use crate::signals::{Signal, Signals};
 use crate::timer::BootTimer;
 

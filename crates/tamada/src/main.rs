@@ -10,7 +10,7 @@ mod drive;
 mod execute;
 mod gather;
 mod name;
-mod roster;
+mod removal;
 mod router;
 mod runtime;
 mod signals;

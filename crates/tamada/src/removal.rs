@@ -9,7 +9,7 @@ use tamada_model::{CheckpointFirst, Cluster, Job, Removal, State, Stop, StopMode
 use tamada_net::clock;
 use tamada_postgres::{JobHandle, Postgres, ProbeOptions, RunningServer};
 use tamada_services::dcs::OpenDcs;
-use tamada_services::vip;
+use tamada_services::{roster, vip};
 
 use crate::name::inspect;
 use crate::runtime::FatalError;
@@ -24,7 +24,7 @@ pub fn log(removal: &Removal, checked: &CheckedConfig) {
         removal.at.utc()
     );
     match voter {
-        Some(voter) => super::log_voter_hint(format_args!("{data_dir} and {}", voter.data_dir.display())),
+        Some(voter) => roster::log_voter_hint(format_args!("{data_dir} and {}", voter.data_dir.display())),
         None => tracing::warn!("Hint: disable the service; or, to join again, move {data_dir} away and start it"),
     }
 }
@@ -58,7 +58,7 @@ pub async fn admit(dcs: &OpenDcs, cluster: &Cluster, checked: &CheckedConfig) ->
     }
     let mut roster = key.value.clone();
     roster.admit(name, clock::now().wall);
-    match super::write(&*dcs.store, cluster, roster, checked.settings.retry_timeout).await {
+    match roster::write(&*dcs.store, cluster, roster, checked.settings.retry_timeout).await {
         WriteResult::Done(_) => tracing::info!("joining as a new member under the name of the removed member {name}"),
         WriteResult::Conflict | WriteResult::Indeterminate(_) => {}
         WriteResult::Failed(error) => return Ok(Admission::Failed(error)),
