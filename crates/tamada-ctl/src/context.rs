@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use tamada_api::client::{CallError, Client, Response};
 use tamada_config::LocalConfig;
-use tamada_dcs::{Dcs, DcsError, WriteResult};
+use tamada_dcs::key::ClusterKey;
+use tamada_dcs::{Change, Dcs, DcsError, UpdateError, WriteResult};
 use tamada_dcs_backends::kubernetes::await_logins;
 use tamada_diagnose::Target;
 use tamada_diagnose::store::NodeStatuses;
@@ -39,7 +40,7 @@ const DCS_WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 const DCS_FIRST_READ_TIMEOUT: Duration = Duration::from_secs(2);
 /// The total time for which an unreachable DCS is retried. It covers a leader election in the DCS. patronictl retries
 /// forever, which leaves a script without an exit code.
-const DCS_TIMEOUT: Duration = Duration::from_secs(10);
+pub const DCS_TIMEOUT: Duration = Duration::from_secs(10);
 const DCS_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 pub struct Context {
@@ -188,11 +189,21 @@ impl Context {
 
     /// Reads the cluster's keys from the DCS.
     pub async fn read(&mut self, scope: &str, group: Option<i64>) -> Result<NamedCluster, Failure> {
+        self.read_within(scope, group, DCS_TIMEOUT).await.map(|(named, _)| named)
+    }
+
+    /// Retries an unreachable DCS for `limit`. Also returns whether the operator was warned of that.
+    pub async fn read_within(
+        &mut self,
+        scope: &str,
+        group: Option<i64>,
+        limit: Duration,
+    ) -> Result<(NamedCluster, bool), Failure> {
         let dcs = self.dcs(scope, group)?;
-        let cluster = self.read_with_retries(&*dcs).await?;
+        let (cluster, warned) = self.read_with_retries(&*dcs, limit).await?;
         self.prepare_client(&cluster)?;
         self.check_cluster_name(scope, &cluster);
-        Ok(NamedCluster { scope: scope.to_owned(), group, cluster })
+        Ok((NamedCluster { scope: scope.to_owned(), group, cluster }, warned))
     }
 
     /// Whether this is the configured cluster, or one that the DCS shows. An error is left to the command's own read.
@@ -260,32 +271,33 @@ impl Context {
         self.read(&named.scope, named.group).await
     }
 
-    /// If the DCS is unreachable, warns once and retries until `DCS_TIMEOUT`.
-    async fn read_with_retries(&mut self, dcs: &dyn Dcs) -> Result<Cluster, Failure> {
+    /// If the DCS is unreachable, warns once and retries for `limit`.
+    async fn read_with_retries(&mut self, dcs: &dyn Dcs, limit: Duration) -> Result<(Cluster, bool), Failure> {
         let mut has_logged_in = await_logins().await;
-        let (mut deadline, mut timeout) = (Deadline::after(DCS_TIMEOUT), DCS_FIRST_READ_TIMEOUT);
+        let (mut deadline, mut timeout) = (Deadline::after(limit), DCS_FIRST_READ_TIMEOUT);
         let (mut warned, mut outage) = (false, None);
         loop {
             let reason = match dcs.read(timeout).await {
-                Ok(cluster) => return Ok(cluster),
+                Ok(cluster) => return Ok((cluster, warned)),
                 Err(error @ DcsError::Refused(_)) => return Err(self.read_failure(error, None)),
                 Err(DcsError::Unreachable(reason)) => reason,
             };
             // The server may have rejected a credential before its expiry.
             if !has_logged_in && await_logins().await {
-                (has_logged_in, deadline) = (true, Deadline::after(DCS_TIMEOUT));
+                (has_logged_in, deadline) = (true, Deadline::after(limit));
                 continue;
             }
             if !warned {
                 // The error names only the last voter that was tried.
                 outage = self.store_statuses().await.ok().and_then(|nodes| nodes.outage());
                 let reason = outage.as_ref().map_or(&reason.text, |outage| &outage.cause);
-                let seconds = DCS_TIMEOUT.as_secs();
+                let seconds = limit.as_secs();
                 self.console.warn(format_args!("The DCS is unreachable ({reason}), trying for {seconds} s"));
                 warned = true;
             }
             sleep(DCS_RETRY_DELAY).await;
-            timeout = deadline.left();
+            // A request that was sent during the outage may never be answered.
+            timeout = deadline.left().min(DCS_TIMEOUT);
             if timeout < DCS_RETRY_DELAY {
                 let (reason, remedy) =
                     outage.map_or((reason, None), |outage| (outage.cause.into(), Some(outage.remedy)));
@@ -317,6 +329,25 @@ impl Context {
             self.setup.record_failure(error);
         }
         Ok(result)
+    }
+
+    /// Changes one of this cluster's keys with [`tamada_dcs::update`].
+    pub async fn update<K: ClusterKey, T>(
+        &mut self,
+        named: &NamedCluster,
+        key: K,
+        change: impl AsyncFn(&Context, NamedCluster) -> Result<Change<K::Value, T>, Failure>,
+    ) -> Result<T, UpdateError<Failure>> {
+        // The update itself does not retry an unreachable DCS, and a prompt may have been open since the last read.
+        let NamedCluster { scope, group, .. } = self.read_again(named).await.map_err(UpdateError::Declined)?;
+        let dcs = self.dcs(&scope, group).map_err(UpdateError::Declined)?;
+        let (ctx, change) = (&*self, &change);
+        let change = |cluster| change(ctx, NamedCluster { scope: scope.clone(), group, cluster });
+        let result = tamada_dcs::update(&*dcs, key, Deadline::after(DCS_TIMEOUT), change).await;
+        if let Err(UpdateError::ReadFailed(error) | UpdateError::WriteFailed(error)) = &result {
+            self.setup.record_failure(error);
+        }
+        result
     }
 
     pub async fn delete_member_key(&mut self, named: &NamedCluster, name: &MemberName) -> Result<WriteResult, Failure> {
@@ -372,13 +403,23 @@ async fn run_with_input(command: &mut Command, input: Option<&str>) -> io::Resul
 
 /// Turns every result other than success into the command's failure.
 pub fn require_done(result: WriteResult, what: &str) -> Result<(), Failure> {
-    match result {
-        WriteResult::Done(_) => Ok(()),
-        WriteResult::Conflict => Err(Failure::Command(format!("{what} failed: the key was changed concurrently"))),
-        WriteResult::Indeterminate(reason) => Err(Failure::Command(format!(
+    let error = match result {
+        WriteResult::Done(_) => return Ok(()),
+        WriteResult::Conflict => UpdateError::Contended,
+        WriteResult::Indeterminate(reason) => UpdateError::Indeterminate(reason),
+        WriteResult::Failed(error) => UpdateError::WriteFailed(error),
+    };
+    Err(update_failure(error, what))
+}
+
+pub fn update_failure(error: UpdateError<Failure>, what: &str) -> Failure {
+    match error {
+        UpdateError::Declined(failure) => failure,
+        UpdateError::ReadFailed(error) | UpdateError::WriteFailed(error) => dcs_failure(error),
+        UpdateError::Contended => Failure::Command(format!("{what} failed: the key was changed concurrently")),
+        UpdateError::Indeterminate(reason) => Failure::Command(format!(
             "{what}: the DCS did not confirm the write, which may still take effect ({reason})"
-        ))),
-        WriteResult::Failed(error) => Err(dcs_failure(error)),
+        )),
     }
 }
 

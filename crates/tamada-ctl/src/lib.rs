@@ -10,6 +10,7 @@ mod console;
 mod context;
 mod env;
 mod failure;
+mod follower;
 mod format;
 mod formation;
 mod log;
@@ -23,6 +24,7 @@ mod setup;
 mod store;
 mod table;
 mod topology;
+mod watch;
 
 use std::ffi::OsString;
 use std::process::ExitCode;

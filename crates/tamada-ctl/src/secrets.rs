@@ -7,20 +7,18 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tamada_api::client::secrets::{MemberSecrets, NoStatus};
 use tamada_config::secrets::{Entry, Keys, Name, Sealed, Stage};
-use tamada_dcs::{AuxiliaryKey, WriteResult};
+use tamada_dcs::{Change, UpdateError, key};
 use tamada_model::MemberName;
-use tamada_net::clock::Deadline;
-use tokio::time::sleep;
 
-use crate::context::{Context, require_done};
+use crate::context::{Context, update_failure};
 use crate::failure::{Failure, OTHER_HOST_HINT};
+use crate::follower::{Follower, Poll};
 use crate::members::NamedCluster;
 
 /// Covers a failover with a short `ttl`, and the end of an earlier change.
 const READY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Covers a failover with the default `ttl`.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(60);
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub const KEY_HINT: &str = "all database hosts need the same secrets section. For a cluster from `tamada init`, \
                         `sudo tamada init migrate` adds it; otherwise set secrets.key to the output of \
@@ -72,23 +70,18 @@ pub async fn change_to(ctx: &mut Context, named: &NamedCluster, name: Name, entr
     let goes_on = "The change is stored, and the agents finish it by themselves";
     ctx.if_interrupted = Some(Failure::command(format!("Interrupted. {goes_on}")));
     let revision = Entry { stage: Stage::Complete, ..stored }.revision();
-    let deadline = Deadline::after(APPLY_TIMEOUT);
-    loop {
-        let named = ctx.read_again(named).await.map_err(|failure| failure.with_hints([goes_on.to_owned()]))?;
-        match outstanding(&named, &ask_members(ctx, &named).await, name, revision) {
-            None => {
-                for (member, _) in named.cluster.lost_members() {
-                    ctx.console.print(format!("{member} is down, and catches up when it returns."));
-                }
-                return Ok(());
-            }
-            Some(cause) if deadline.has_passed() => {
-                let message = format!("{goes_on}, but after {} s {cause}", APPLY_TIMEOUT.as_secs());
-                return Err(Failure::Command(message).with_hints([format!("{} doctor", ctx.prog)]));
-            }
-            Some(_) => sleep(POLL_INTERVAL).await,
-        }
+    let mut follower = Follower::new(APPLY_TIMEOUT).with_outage_hint(goes_on);
+    let applied = follower.until(ctx, named, async |ctx, now| {
+        let Some(cause) = outstanding(&now, &ask_members(ctx, &now).await, name, revision) else {
+            return Ok(Poll::Done(now));
+        };
+        let message = format!("{goes_on}, but after {} s {cause}", APPLY_TIMEOUT.as_secs());
+        Ok(Poll::Waiting(Failure::Command(message).with_hints([format!("{} doctor", ctx.prog)])))
+    });
+    for (member, _) in applied.await?.cluster.lost_members() {
+        ctx.console.print(format!("{member} is down, and catches up when it returns."));
     }
+    Ok(())
 }
 
 /// Returns the entry with the generation that it was given.
@@ -96,35 +89,30 @@ async fn store(
     ctx: &mut Context,
     named: &NamedCluster,
     name: Name,
-    mut entry: Entry,
+    entry: Entry,
     keys: &Keys,
 ) -> Result<Entry, Failure> {
-    let refusal = |cause| Failure::Command(format!("Nothing was changed, because {cause}"));
-    let deadline = Deadline::after(READY_TIMEOUT);
-    loop {
-        let named = ctx.read_again(named).await?;
-        let (answers, mut sealed) = (ask_members(ctx, &named).await, Sealed::of(&named.cluster));
-        let cause = match check_ready(&named, &answers, name, keys) {
-            Err(Obstacle::Lasting { cause, hint }) => return Err(refusal(cause).with_hints([hint.to_owned()])),
-            Err(Obstacle::Passing(cause)) => cause,
+    let refusal = |cause: &str| Failure::Command(format!("Nothing was changed, because {cause}"));
+    let hint = format!("{} doctor", ctx.prog);
+    let waiting = |cause: &str| Poll::Waiting(refusal(cause).with_hints([hint.clone()]));
+    let add_if_ready = async |ctx: &Context, now: NamedCluster| {
+        let (answers, mut sealed) = (ask_members(ctx, &now).await, Sealed::of(&now.cluster));
+        match check_ready(&now, &answers, name, keys) {
+            Err(Obstacle::Lasting { cause, hint }) => Err(refusal(&cause).with_hints([hint.to_owned()])),
+            Err(Obstacle::Passing(cause)) => Ok(Change::Keep(waiting(&cause))),
             Ok(()) => {
-                entry.generation = next_generation(&sealed, &answers, keys);
-                sealed.add(name, &entry, keys).map_err(|error| refusal(error.to_string()))?;
-                let version = named.cluster.secrets.as_ref().map(|key| &key.version);
-                let written = ctx.write(&named, |dcs, timeout| {
-                    dcs.set_auxiliary(AuxiliaryKey::Secrets, sealed.text(), version, timeout)
-                });
-                match written.await? {
-                    WriteResult::Conflict => "the key secrets keeps changing".to_owned(),
-                    result => return require_done(result, "Storing the secret").map(|()| entry),
-                }
+                let entry = Entry { generation: next_generation(&sealed, &answers, keys), ..entry.clone() };
+                sealed.add(name, &entry, keys).map_err(|error| refusal(&error.to_string()))?;
+                Ok(Change::Write(sealed.text(), Poll::Done(entry)))
             }
-        };
-        if deadline.has_passed() {
-            return Err(refusal(cause).with_hints([format!("{} doctor", ctx.prog)]));
         }
-        sleep(POLL_INTERVAL).await;
-    }
+    };
+    let attempt = async |ctx: &mut Context, now: NamedCluster| match ctx.update(&now, key::Secrets, &add_if_ready).await
+    {
+        Err(UpdateError::Contended) => Ok(waiting("the key secrets keeps changing")),
+        result => result.map_err(|error| update_failure(error, "Storing the secret")),
+    };
+    Follower::new(READY_TIMEOUT).until(ctx, named, attempt).await
 }
 
 /// The time in milliseconds, unless this host's clock is behind that of an earlier change.

@@ -15,6 +15,9 @@ const CHAOS_TEST: &str = r#"#[ignore = "make chaos"]"#;
 const COMMENT_MARKERS: [&str; 2] = ["FIXME", "XXX"];
 /// Tests may read a clock, and `disallowed-methods` cannot exempt them from one entry alone.
 const CLOCKS: [&str; 5] = ["Instant::now", "SystemTime::now", "Timestamp::now", "Zoned::now", "clock_gettime"];
+/// The files of `tamadactl` that may sleep: its one way to wait, the retries of the DCS, and the watch options.
+const CTL_SLEEPERS: [&str; 3] = ["follower.rs", "context.rs", "watch.rs"];
+const SLEEPS: [&str; 4] = ["sleep(", "sleep_until(", "time::interval", "interval_at("];
 
 pub fn check(tree: &Tree) -> Vec<Violation> {
     let files = tree.files("crates/", ".rs").flat_map(|(path, text)| forbidden_text(path, text));
@@ -40,6 +43,9 @@ fn forbidden_text(path: &str, text: &str) -> Vec<Violation> {
         forbid(comment, &COMMENT_MARKERS, "fix it, or file an issue");
         if !may_read_clocks {
             forbid(code, &CLOCKS, "only a file named clock.rs may read a clock");
+        }
+        if path.strip_prefix("crates/tamada-ctl/src/").is_some_and(|file| !CTL_SLEEPERS.contains(&file)) {
+            forbid(code, &SLEEPS, "a command waits with `Follower`, which has a limit and outlasts a DCS outage");
         }
         if path.starts_with("crates/tamada-core/") {
             forbid(code, &["async fn", "async {", "async move", "async |"], "the core never waits");
@@ -80,6 +86,15 @@ mod tests {
         assert_eq!(count("x/tests/it/main.rs", SLOW_TEST), 0);
         assert_eq!(count("x/tests/it/main.rs", CHAOS_TEST), 0);
         assert_eq!(count("x/tests/it/main.rs", r#"#[ignore = "flaky"]"#), 1);
+    }
+
+    #[test]
+    fn a_command_of_tamadactl_may_not_sleep() {
+        for word in SLEEPS {
+            assert_eq!(count("ctl/src/commands/watch.rs", word), 1, "{word}");
+            assert_eq!(count("ctl/src/follower.rs", word), 0, "{word}");
+            assert_eq!(count("x/src/lib.rs", word), 0, "{word}");
+        }
     }
 
     #[test]

@@ -2,21 +2,18 @@
 
 use std::time::Duration;
 
-use tamada_dcs::{AuxiliaryKey, WriteResult};
+use tamada_dcs::{Change, key};
 use tamada_diagnose::backups::Problem;
 use tamada_diagnose::{NamedCluster, backups as text};
 use tamada_model::{Cluster, MemberName};
-use tamada_net::clock::Deadline;
 use tamada_wire::backup_tasks::{BackupTasks, Outcome, Reason, Request, Task};
-use tokio::time::sleep;
 
 use crate::cli::{Args, BACKUPS_VERBS, CANCEL, CLUSTER, MEMBER, TYPE};
 use crate::clock;
-use crate::context::{Context, require_done};
+use crate::context::{Context, update_failure};
 use crate::failure::Failure;
+use crate::follower::{Follower, Poll};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
-const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the command waits while no task runs, which covers a failover. The agent ends a task that hangs.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -122,22 +119,13 @@ pub(super) async fn change(
     named: &NamedCluster,
     edit: impl Fn(&mut BackupTasks),
 ) -> Result<BackupTasks, Failure> {
-    let deadline = Deadline::after(WRITE_TIMEOUT);
-    loop {
-        let cluster = ctx.read_again(named).await?.cluster;
-        let before = BackupTasks::of(&cluster);
+    let updated = ctx.update(named, key::Backups, async |_, now| {
+        let before = BackupTasks::of(&now.cluster);
         let mut tasks = before.clone();
         edit(&mut tasks);
-        if tasks == before {
-            return Ok(before);
-        }
-        let (value, version) = (tasks.next_value(), cluster.backups.as_ref().map(|key| &key.version));
-        match ctx.write(named, |dcs, timeout| dcs.set_auxiliary(AuxiliaryKey::Backups, value, version, timeout)).await?
-        {
-            WriteResult::Conflict if !deadline.has_passed() => sleep(POLL_INTERVAL).await,
-            result => return require_done(result, "Writing the key backups").map(|()| before),
-        }
-    }
+        Ok(if tasks == before { Change::Keep(before) } else { Change::Write(tasks, before) })
+    });
+    updated.await.map_err(|error| update_failure(error, "Writing the key backups"))
 }
 
 /// Shows the progress until the task has another outcome than `last`.
@@ -150,32 +138,20 @@ async fn follow(
     let (noun, command) = (task.noun(), format!("{} {}", ctx.prog, text::command(task, &named.scope)));
     let hint = format!("Hint: follow it with: {command}; or end it with: {command} --cancel");
     ctx.if_interrupted = Some(Failure::Command(format!("Interrupted, but the agents go on with the {noun}\n{hint}")));
-    let (mut shown, mut deadline) = (None, Deadline::after(IDLE_TIMEOUT));
-    let result = loop {
-        sleep(POLL_INTERVAL).await;
-        let named = match ctx.read_again(named).await {
-            Ok(named) => named,
-            Err(failure) if deadline.has_passed() => break Err(failure),
-            Err(_) => continue,
-        };
+    let mut shown = None;
+    let check = async |ctx: &mut Context, named: NamedCluster| {
         let tasks = BackupTasks::of(&named.cluster);
         let is_expiring = task.is_backup() && is_running(&named.cluster, &tasks, Task::Expire);
         match (tasks[task].last.as_ref().filter(|it| Some(*it) != last.as_ref()), text::failure(&tasks, task)) {
-            (Some(_), Some(failure)) => break Err(Failure::Command(sentence(&failure))),
-            (Some(outcome), None) if !is_expiring => break Ok((outcome.clone(), tasks)),
+            (Some(_), Some(failure)) => return Err(Failure::Command(sentence(&failure))),
+            (Some(outcome), None) if !is_expiring => return Ok(Poll::Done((outcome.clone(), tasks))),
             (None, _) if !tasks[task].is_requested() => {
-                break Err(Failure::Command(format!("The {noun} was cancelled")));
+                return Err(Failure::Command(format!("The {noun} was cancelled")));
             }
             _ => {}
         }
         let awaited = [task, Task::Full, Task::Diff, Task::Incr, Task::Expire];
         let running = awaited.into_iter().find(|task| is_running(&named.cluster, &tasks, *task));
-        if running.is_some() {
-            deadline = Deadline::after(IDLE_TIMEOUT);
-        } else if deadline.has_passed() {
-            let seconds = IDLE_TIMEOUT.as_secs();
-            break Err(Failure::Command(format!("No member has started the {noun} within {seconds} s\n{hint}")));
-        }
         let line = running.and_then(|task| text::running(&tasks, task));
         let line = line.or_else(|| Some(format!("the {noun} waits, because {}", delay(&named, task)?)));
         match line.as_deref().filter(|_| line != shown).map(sentence) {
@@ -183,9 +159,11 @@ async fn follow(
             Some(line) => ctx.console.print(line),
             None => {}
         }
-        ctx.console.flush();
         shown = line;
+        let idle = format!("No member has started the {noun} within {} s\n{hint}", IDLE_TIMEOUT.as_secs());
+        Ok(if running.is_some() { Poll::Working } else { Poll::Waiting(Failure::Command(idle)) })
     };
+    let result = Follower::new(IDLE_TIMEOUT).until(ctx, named, check).await;
     ctx.if_interrupted = None;
     ctx.console.show_progress("");
     let (outcome, tasks) = result?;

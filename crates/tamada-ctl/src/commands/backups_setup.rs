@@ -9,23 +9,21 @@ use hyper::Method;
 use serde_json::{Value, json};
 use tamada_config::backup_repository::{set_up, set_up_verification, url};
 use tamada_config::secrets::{Entry, Keys, Name, Sealed};
+use tamada_dcs::Change;
 use tamada_model::{Document, Member, MemberName, RepositoryUrl, shell_word};
-use tamada_net::clock::Deadline;
 use tamada_wire::backup_tasks::{BackupTasks, Task};
 use tamada_wire::backup_trial::{BACKUP_TRIAL_PATH, TrialRequest, TrialResponse, TrialStep};
 
-use super::{backup, hba, reload, restart};
+use super::{backup, config_key, reload, restart};
 use crate::cli::{Args, CLUSTER, FORCE, REPO, ROLLING, S3_KEY, S3_TOKEN};
 use crate::context::{Context, Request};
 use crate::failure::Failure;
+use crate::follower::{Follower, LastLine, Poll};
 use crate::members::NamedCluster;
 use crate::{secrets, selection};
 
 /// A member gives pgBackRest up to a minute.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(70);
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// How often the write is repeated after another edit of `/config` came first.
-const ATTEMPTS: usize = 10;
 const REPEAT: &str = "run the command again; it continues where it stopped";
 const OLDER: &str = "it runs Patroni or an older Tamada\nHint: upgrade it first";
 
@@ -47,7 +45,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     if given.is_none() && args.flag(S3_KEY) && has_only_keys_to_change(&named) {
         return renew_keys(ctx, args, &named).await;
     }
-    let named = settled(ctx, named).await?;
+    let named = settled(ctx, &named).await?;
     let before = url(&named.config_in_force());
     let repository = given.or(before.clone());
     let is_new = repository != before;
@@ -148,17 +146,14 @@ async fn renew_keys(ctx: &mut Context, args: &Args, named: &NamedCluster) -> Res
 }
 
 /// Waits for a cluster that is starting, failing over or restarting. If that does not end, the later steps say why.
-async fn settled(ctx: &mut Context, mut named: NamedCluster) -> Result<NamedCluster, Failure> {
-    let (deadline, mut shown) = (Deadline::after(reload::ttl(&named) + Duration::from_secs(30)), None);
-    while let Some(cause) = transition(&named).filter(|_| check_mode(&named).is_ok() && !deadline.has_passed()) {
-        if shown.as_ref() != Some(&cause) {
-            ctx.console.print(format_args!("Waiting, because {cause}"));
-            ctx.console.flush();
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-        (named, shown) = (ctx.read_again(&named).await?, Some(cause));
-    }
-    Ok(named)
+async fn settled(ctx: &mut Context, named: &NamedCluster) -> Result<NamedCluster, Failure> {
+    let mut line = LastLine::default();
+    let check = async |ctx: &mut Context, now| {
+        let Some(cause) = transition(&now).filter(|_| check_mode(&now).is_ok()) else { return Ok(Poll::Done(now)) };
+        line.show(ctx, format!("Waiting, because {cause}"));
+        Ok(Poll::Incomplete(now))
+    };
+    Follower::new(reload::ttl(named) + Duration::from_secs(30)).until(ctx, named, check).await
 }
 
 fn transition(named: &NamedCluster) -> Option<String> {
@@ -304,19 +299,16 @@ async fn call(ctx: &Context, member: &Member, request: &TrialRequest) -> Result<
 }
 
 async fn store(ctx: &mut Context, named: &NamedCluster, edit: impl Fn(&Document) -> Document) -> Result<(), Failure> {
-    for _ in 0..ATTEMPTS {
-        let named = ctx.read_again(named).await?;
-        let before = named.config_in_force();
+    let contended = Failure::command("The configuration keeps being edited").with_hints([REPEAT.to_owned()]);
+    let stored = config_key::patch(ctx, named, contended, async |_, now| {
+        let before = now.config_in_force();
         let after = edit(&before);
-        let section: Value = json!({"backup": after.get("backup")});
-        if after == before || hba::write(ctx, &named, &difference(&before, &after)).await? {
-            ctx.console
-                .print(format_args!("The settings, with times in UTC; `{} edit-config` changes them:", ctx.prog));
-            ctx.console.print(tamada_config::yaml::dump(&section).trim_end());
-            return Ok(());
-        }
-    }
-    Err(Failure::command("The configuration keeps being edited").with_hints([REPEAT.to_owned()]))
+        Ok(if after == before { Change::Keep(after) } else { Change::Write(difference(&before, &after), after) })
+    });
+    let section = json!({"backup": stored.await?.get("backup")});
+    ctx.console.print(format_args!("The settings, with times in UTC; `{} edit-config` changes them:", ctx.prog));
+    ctx.console.print(tamada_config::yaml::dump(&section).trim_end());
+    Ok(())
 }
 
 /// The patch that turns `before` into `after`.
@@ -337,26 +329,22 @@ async fn await_settings(
     repository: Option<&RepositoryUrl>,
     trials: &Trials,
 ) -> Result<bool, Failure> {
-    ctx.console.flush();
     let request = TrialRequest { step: TrialStep::Apply, ..trial_request(ctx, repository, None)? };
-    let (deadline, mut needs_restart) =
-        (Deadline::after(Duration::from_secs(3 * reload::loop_wait(named) + 30)), false);
+    let (mut follower, mut needs_restart) =
+        (Follower::new(Duration::from_secs(3 * reload::loop_wait(named) + 30)), false);
     for (name, trial) in trials {
-        needs_restart |= loop {
-            let cluster = ctx.read_again(named).await?.cluster;
-            let applied = match cluster.member(name) {
+        let check = async |ctx: &mut Context, now: NamedCluster| {
+            let applied = match now.cluster.member(name) {
                 Some(member) => has_applied(ctx, member, &request, trial).await,
                 None => Err("it is down".to_owned()),
             };
-            match applied {
-                Ok(needs_restart) => break needs_restart,
-                Err(reason) if deadline.has_passed() => {
-                    let message = format!("The settings are stored, but {name} does not use them: {reason}");
-                    return Err(Failure::Command(message).with_hints([format!("{} why", ctx.prog), REPEAT.to_owned()]));
-                }
-                Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
-            }
+            let waiting = |reason| {
+                let message = format!("The settings are stored, but {name} does not use them: {reason}");
+                Poll::Waiting(Failure::Command(message).with_hints([format!("{} why", ctx.prog), REPEAT.to_owned()]))
+            };
+            Ok(applied.map_or_else(waiting, Poll::Done))
         };
+        needs_restart |= follower.until(ctx, named, check).await?;
     }
     Ok(needs_restart)
 }

@@ -5,20 +5,20 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tamada_config::backup_repository::{is_stanza_name, url};
 use tamada_config::restored::as_copy;
+use tamada_dcs::Change;
 use tamada_model::Document;
-use tamada_net::clock::Deadline;
 use tamada_wire::backup_tasks::{BackupTasks, Task};
 use tamada_wire::stanza::Ownership;
 
 use super::backups_setup::{difference, refusal};
-use super::{backup, hba, reload, restart};
+use super::{backup, config_key, reload, restart};
 use crate::cli::{Args, CLUSTER, COPY, FORCE, NEW, ROLLING, TAKE_OVER};
 use crate::context::Context;
 use crate::failure::Failure;
+use crate::follower::{Follower, Poll};
 use crate::members::NamedCluster;
 use crate::selection;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const ABORTED: &str = "Aborted; nothing was changed";
 
 pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
@@ -127,11 +127,8 @@ async fn become_copy(ctx: &mut Context, args: &Args, named: &NamedCluster) -> Re
 }
 
 async fn write(ctx: &mut Context, named: &NamedCluster, patch: impl Fn(&Document) -> Value) -> Result<(), Failure> {
-    let named = ctx.read_again(named).await?;
-    match hba::write(ctx, &named, &patch(&named.config_in_force())).await? {
-        true => Ok(()),
-        false => Err(refusal("the configuration was edited meanwhile; run the command again")),
-    }
+    let contended = refusal("the configuration was edited meanwhile; run the command again");
+    config_key::patch(ctx, named, contended, async |_, now| Ok(Change::Write(patch(&now.config_in_force()), ()))).await
 }
 
 async fn wait(
@@ -140,17 +137,9 @@ async fn wait(
     done: &str,
     is_done: impl Fn(&NamedCluster) -> bool,
 ) -> Result<NamedCluster, Failure> {
-    ctx.console.flush();
-    let deadline = Deadline::after(Duration::from_secs(3 * reload::loop_wait(named) + 90));
-    loop {
-        let named = ctx.read_again(named).await?;
-        if is_done(&named) {
-            return Ok(named);
-        }
-        if deadline.has_passed() {
-            return Err(Failure::Command(format!("The request is stored, but the leader has not {done} yet"))
-                .with_hints([format!("{} doctor; then run this command again", ctx.prog)]));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    let timeout = Failure::Command(format!("The request is stored, but the leader has not {done} yet"))
+        .with_hints([format!("{} doctor; then run this command again", ctx.prog)]);
+    let check =
+        async |_: &mut Context, now| Ok(if is_done(&now) { Poll::Done(now) } else { Poll::Waiting(timeout.clone()) });
+    Follower::new(Duration::from_secs(3 * reload::loop_wait(named) + 90)).until(ctx, named, check).await
 }

@@ -5,12 +5,12 @@ use std::time::Duration;
 use hyper::Method;
 use serde_json::{Map, Value, json};
 use tamada_model::{Cluster, Member, MemberName, Role};
-use tokio::time::sleep;
 
 use crate::cli::{Args, CLUSTER, HOST, PORT, PRIMARY_SLOT_NAME, RESTORE_COMMAND};
 use crate::clock;
 use crate::context::{Context, Request};
 use crate::failure::Failure;
+use crate::follower::{Follower, Poll};
 use crate::format::Format;
 use crate::members::{self, Columns, NamedCluster};
 use crate::outcome::{describe_call_error, warnings};
@@ -18,7 +18,7 @@ use crate::selection;
 
 /// The member reads the configuration and then writes it. Each step may take `retry_timeout`, 10 s by default.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const LINE_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Action {
@@ -115,16 +115,15 @@ async fn wait(
     former: &MemberName,
     action: Action,
 ) -> Result<NamedCluster, Failure> {
-    loop {
-        let now = ctx.read_again(before).await?;
+    let check = async |ctx: &mut Context, now: NamedCluster| {
         if is_done(&now.cluster, former, action) {
             ctx.console.print(format_args!("{} cluster is successfully {}d", clock::timestamp(), action.verb()));
-            return Ok(now);
+            return Ok(Poll::Done(now));
         }
         ctx.console.print(format_args!("{} {}", clock::timestamp(), progress(&now.cluster, former, action)));
-        ctx.console.flush();
-        sleep(POLL_INTERVAL).await;
-    }
+        Ok(Poll::Working)
+    };
+    Follower::without_limit().every(LINE_INTERVAL).until(ctx, before, check).await
 }
 
 /// A demotion is complete only when the former leader runs again too.

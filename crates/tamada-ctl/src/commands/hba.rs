@@ -5,28 +5,28 @@
 pub mod migrate;
 mod survey;
 
+use std::cell::Cell;
+
 use serde_json::{Value, json};
-use tamada_config::dynamic::{in_force, review_change};
-use tamada_dcs::WriteResult;
+use tamada_config::dynamic::in_force;
+use tamada_dcs::Change;
 use tamada_diagnose::doctor::{BYPASS_HINT, Bypassed};
 use tamada_model::Document;
-use tamada_model::document::{self, scalar_text};
+use tamada_model::document::scalar_text;
 use tamada_pg_client::hba::line::LineError;
 use tamada_pg_client::hba::members::Hosts;
 use tamada_pg_client::hba::order::Shadow;
 use tamada_pg_client::hba::{line, members, order};
 
+use super::config_key::{self, edited_concurrently};
 use crate::cli::{Args, BEFORE, CLUSTER, RULE};
-use crate::context::{Context, require_done};
+use crate::context::Context;
 use crate::failure::Failure;
 use crate::format::{EmptyCells, Format, Sheet};
 use crate::members::NamedCluster;
 use survey::Survey;
 
-/// How often a change is made again after another edit of `/config` came first.
-pub(super) const ATTEMPTS: usize = 10;
-
-enum Change<'a> {
+enum Edit<'a> {
     Add { rule: &'a str, before: Option<i64> },
     Remove(&'a str),
 }
@@ -38,11 +38,11 @@ pub async fn add(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         Failure::Command(format!("Cannot add this line: {error}"))
             .with_hints((error == LineError::Secret).then(|| hint.to_owned()))
     })?;
-    change(ctx, args, &Change::Add { rule: rule.trim(), before: args.integer(BEFORE) }).await
+    change(ctx, args, &Edit::Add { rule: rule.trim(), before: args.integer(BEFORE) }).await
 }
 
 pub async fn remove(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
-    change(ctx, args, &Change::Remove(args.text(RULE).unwrap_or_default())).await
+    change(ctx, args, &Edit::Remove(args.text(RULE).unwrap_or_default())).await
 }
 
 pub async fn list(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
@@ -102,45 +102,51 @@ pub fn configured(config: &Document) -> Option<Vec<String>> {
     (!line::rules(&entries).is_empty()).then(|| line::split(&entries))
 }
 
-async fn change(ctx: &mut Context, args: &Args, change: &Change<'_>) -> Result<(), Failure> {
-    for _ in 0..ATTEMPTS {
-        let named = read(ctx, args).await?;
-        let survey = Survey::take(ctx, &named, None).await;
-        survey.require_no_override()?;
-        let stored = configured(&named.config_in_force());
-        let before = match &stored {
-            Some(lines) => lines.clone(),
-            None => survey.common_rules(<[String]>::to_vec)?,
-        };
-        let (after, report) = change.apply(&before, &members::hosts(&named.cluster))?;
-        let mut verdicts = survey;
-        if stored.as_ref() != Some(&after) {
-            verdicts = Survey::take(ctx, &named, Some(&after)).await;
-            verdicts.require_approval()?;
-            if after.iter().any(|text| members::is_in(text) && !before.contains(text)) {
-                verdicts.require_all("An agent that does not know {members} could not load this rule")?;
-            }
-            if !write(ctx, &named, &json!({"postgresql": {"pg_hba": after}})).await? {
-                // A number may mean another rule by now.
-                if matches!(change, Change::Add { before: Some(_), .. }) {
-                    break;
-                }
-                continue;
-            }
+async fn change(ctx: &mut Context, args: &Args, edit: &Edit<'_>) -> Result<(), Failure> {
+    let (named, is_repeated) = (read(ctx, args).await?, Cell::new(false));
+    let stored = config_key::patch(ctx, &named, edited_concurrently(), async |ctx, now| {
+        // After another edit, a number may mean another rule.
+        if is_repeated.replace(true) && matches!(edit, Edit::Add { before: Some(_), .. }) {
+            return Err(edited_concurrently());
         }
-        if stored.is_none() {
-            ctx.console
-                .print(format_args!("Copied {} rules from pg_hba.conf to the dynamic configuration", before.len()));
-        }
-        report.iter().for_each(|text| ctx.console.print(text));
-        if let Change::Add { rule, .. } = change {
-            report_bypasses(ctx, &verdicts, rule);
-        }
-        ctx.if_interrupted =
-            Some(Failure::command("Stopped waiting; the change is stored, and the members will load it"));
-        return survey::await_loaded(ctx, &named, None).await;
+        plan(ctx, now, edit).await
+    });
+    let (report, verdicts) = stored.await?;
+    report.iter().for_each(|text| ctx.console.print(text));
+    if let Edit::Add { rule, .. } = edit {
+        report_bypasses(ctx, &verdicts, rule);
     }
-    Err(conflict())
+    ctx.if_interrupted = Some(Failure::command("Stopped waiting; the change is stored, and the members will load it"));
+    survey::await_loaded(ctx, &named, None).await
+}
+
+/// The patch that the members have approved, with what to print and their verdicts.
+async fn plan(
+    ctx: &Context,
+    named: &NamedCluster,
+    edit: &Edit<'_>,
+) -> Result<Change<Value, (Vec<String>, Survey)>, Failure> {
+    let survey = Survey::take(ctx, named, None).await;
+    survey.require_no_override()?;
+    let stored = configured(&named.config_in_force());
+    let before = match &stored {
+        Some(lines) => lines.clone(),
+        None => survey.common_rules(<[String]>::to_vec)?,
+    };
+    let (after, mut report) = edit.apply(&before, &members::hosts(&named.cluster))?;
+    match stored {
+        Some(stored) if stored == after => return Ok(Change::Keep((report, survey))),
+        Some(_) => {}
+        None => {
+            report.insert(0, format!("Copied {} rules from pg_hba.conf to the dynamic configuration", before.len()))
+        }
+    }
+    let verdicts = Survey::take(ctx, named, Some(&after)).await;
+    verdicts.require_approval()?;
+    if after.iter().any(|text| members::is_in(text) && !before.contains(text)) {
+        verdicts.require_all("An agent that does not know {members} could not load this rule")?;
+    }
+    Ok(Change::Write(json!({"postgresql": {"pg_hba": after}}), (report, verdicts)))
 }
 
 /// Says if a router lets clients past the new rule, or if the new rule lets a router's clients past a rejection.
@@ -157,25 +163,7 @@ fn report_bypasses(ctx: &mut Context, survey: &Survey, rule: &str) {
     }
 }
 
-pub(super) fn conflict() -> Failure {
-    Failure::command("Nothing was changed, because the configuration was edited concurrently; repeat the command")
-}
-
-/// Merges `patch` into the version of `/config` that was read. Returns false if there is a newer one.
-pub(super) async fn write(ctx: &mut Context, named: &NamedCluster, patch: &Value) -> Result<bool, Failure> {
-    let (Some(before), Some(patch)) = (&named.cluster.config, patch.as_object()) else { return Ok(false) };
-    let (mut after, version) = ((*before.value).clone(), before.version.clone());
-    document::patch(&mut after, patch);
-    let after = review_change(&before.value, &after, ctx.dcs_config()?.section()).to_store;
-    let write =
-        ctx.write(named, |dcs, timeout| Box::pin(async move { dcs.set_config(&after, Some(&version), timeout).await }));
-    match write.await? {
-        WriteResult::Conflict => Ok(false),
-        written => require_done(written, "Changing the configuration").map(|()| true),
-    }
-}
-
-impl Change<'_> {
+impl Edit<'_> {
     /// The new list, and what to print.
     fn apply(&self, lines: &[String], hosts: &Hosts) -> Result<(Vec<String>, Vec<String>), Failure> {
         let (Self::Add { rule, .. } | Self::Remove(rule)) = *self;

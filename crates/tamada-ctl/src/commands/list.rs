@@ -1,12 +1,10 @@
 //! `list` and `topology`: print the members of clusters, once or repeatedly.
 
-use std::time::Duration;
-
 use tamada_diagnose::upgrade;
 use tamada_diagnose::vip::PrimaryAddresses;
 use tamada_model::{Cluster, Pitr};
 
-use crate::cli::{Args, CLUSTER, EXTENDED, TIMESTAMP, WATCH, WATCH_TWO};
+use crate::cli::{Args, CLUSTER, EXTENDED, TIMESTAMP};
 use crate::clock;
 use crate::context::Context;
 use crate::failure::Failure;
@@ -14,6 +12,7 @@ use crate::format::Format;
 use crate::formation;
 use crate::members::{self, Columns, NamedCluster};
 use crate::selection;
+use crate::watch;
 
 pub async fn list(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let columns = if args.flag(EXTENDED) { Columns::All } else { Columns::AsNeeded };
@@ -45,8 +44,9 @@ async fn show_clusters(ctx: &mut Context, args: &Args, format: Format, columns: 
             }
             ctx.print_dcs_advice();
         }
-        let Some(interval) = interval(args).filter(|_| !ctx.console.is_broken()) else { return Ok(()) };
-        tokio::time::sleep(interval).await;
+        if !watch::next_round(&ctx.console, args).await {
+            return Ok(());
+        }
         ctx.console.clear_screen();
     }
 }
@@ -96,12 +96,4 @@ async fn show_virtual_ips(ctx: &mut Context, cluster: &Cluster) {
         ctx.console.print(format_args!(" Virtual IP {ip}: on {holders}"));
     }
     ctx.console.flush();
-}
-
-/// The interval of `-w` or `-W`; `None` to print once.
-pub fn interval(args: &Args) -> Option<Duration> {
-    match args.float(WATCH) {
-        Some(seconds) if seconds > 0.0 => Duration::try_from_secs_f64(seconds).ok(),
-        Some(_) | None => args.flag(WATCH_TWO).then_some(Duration::from_secs(2)),
-    }
 }

@@ -8,23 +8,21 @@ use std::time::Duration;
 
 use hyper::Method;
 use serde_json::{Value, json};
-use tamada_dcs::{AuxiliaryKey, DcsError, WriteResult};
+use tamada_dcs::{Change, DcsError, UpdateError, key};
 use tamada_model::{DcsConfig, MemberName, Removal, State};
 use tamada_net::clock::Deadline;
 use tamada_raft::{MemberChange, StoreError};
-use tamada_wire::keys::roster_json;
-use tokio::time::sleep;
 
 use super::switchover;
 use crate::cli::{Args, CLUSTER, FORCE, NAME};
-use crate::context::{Context, Request, require_done};
+use crate::context::{Context, Request, require_done, update_failure};
 use crate::failure::Failure;
+use crate::follower::{Follower, LastLine, Poll};
 use crate::members::NamedCluster;
 use crate::outcome::{describe_call_error, warnings};
 use crate::{clock, selection, store};
 use plan::{Node, Target};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(300);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 /// For what normally takes a moment: a switchover in progress, or a standby's return to `/sync`.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -136,45 +134,38 @@ async fn wait(
     timeout: Duration,
     awaited: impl Fn(&NamedCluster) -> Option<String>,
 ) -> Result<(), Failure> {
-    let (deadline, mut shown) = (Deadline::after(timeout), String::new());
-    while let Some(what) = awaited(named) {
-        if deadline.has_passed() {
-            let failure = Failure::Command(format!("Timed out after {} s waiting for {what}", timeout.as_secs()));
-            return Err(failure.with_hints([format!("see: {} why {}", ctx.prog, named.scope)]));
-        }
-        if what != shown {
-            progress(ctx, format_args!("Waiting for {what}"));
-            shown = what;
-        }
-        sleep(POLL_INTERVAL).await;
-        *named = ctx.read_again(named).await?;
-    }
+    let mut line = LastLine::default();
+    let check = async |ctx: &mut Context, now| {
+        let Some(what) = awaited(&now) else { return Ok(Poll::Done(now)) };
+        line.show(ctx, format!("Waiting for {what}"));
+        let failure = Failure::Command(format!("Timed out after {} s waiting for {what}", timeout.as_secs()));
+        Ok(Poll::Waiting(failure.with_hints([format!("see: {} why {}", ctx.prog, now.scope)])))
+    };
+    *named = Follower::new(timeout).until(ctx, named, check).await?;
     Ok(())
 }
 
 async fn switch_over(ctx: &mut Context, named: &mut NamedCluster, name: &MemberName) -> Result<(), Failure> {
-    let (deadline, body) = (Deadline::after(SETTLE_TIMEOUT), json!({"leader": name.as_str()}));
+    let body = json!({"leader": name.as_str()});
     let failed = |reason| Failure::Command(format!("The switchover from {name} failed: {reason}"));
-    while named.cluster.leader_name() == Some(name) {
-        let timeout = switchover::request_timeout(named);
-        let request = Request { method: Method::POST, path: "/switchover", body: Some(&body), timeout };
-        let response = ctx.call(selection::member(&named.cluster, name)?, request).await;
-        let response = response.map_err(|error| failed(describe_call_error(error)))?;
-        match response.status {
-            200 => {
-                progress(ctx, response.text());
-                break;
-            }
-            // The request was refused before anything was stopped.
-            412 if !deadline.has_passed() => sleep(POLL_INTERVAL).await,
-            _ => {
-                let causes: String = warnings(&response).map(|cause| format!("\n{cause}")).collect();
-                return Err(failed(format!("{}{causes}", response.text())));
-            }
+    let attempt = async |ctx: &mut Context, now: NamedCluster| {
+        if now.cluster.leader_name() != Some(name) {
+            return Ok(Poll::Done(()));
         }
-        *named = ctx.read_again(named).await?;
-    }
-    *named = ctx.read_again(named).await?;
+        let timeout = switchover::request_timeout(&now);
+        let request = Request { method: Method::POST, path: "/switchover", body: Some(&body), timeout };
+        let response = ctx.call(selection::member(&now.cluster, name)?, request).await;
+        let response = response.map_err(|error| failed(describe_call_error(error)))?;
+        if response.status == 200 {
+            progress(ctx, response.text());
+            return Ok(Poll::Done(()));
+        }
+        let causes: String = warnings(&response).map(|cause| format!("\n{cause}")).collect();
+        let failure = failed(format!("{}{causes}", response.text()));
+        // With 412, the request was refused before anything was stopped.
+        if response.status == 412 { Ok(Poll::Waiting(failure)) } else { Err(failure) }
+    };
+    Follower::new(SETTLE_TIMEOUT).until(ctx, named, attempt).await?;
     let successor = |now: &NamedCluster| {
         now.cluster
             .running_leader()
@@ -186,30 +177,33 @@ async fn switch_over(ctx: &mut Context, named: &mut NamedCluster, name: &MemberN
 
 /// Writes the removal to the roster, from which the agents learn of it.
 async fn record(ctx: &mut Context, named: &mut NamedCluster, target: &Target) -> Result<(), Failure> {
-    let deadline = Deadline::after(CHANGE_TIMEOUT);
     let (node, node_id) = target.node.as_ref().map(|node| (node.address.clone(), node.id)).unzip();
     // A node that is in the store despite a record may have been added again, so this is another removal.
     let outdated = named.cluster.removal(&target.name).filter(|_| node.is_some()).map(|old| old.at);
-    loop {
-        *named = ctx.read_again(named).await?;
-        if named.cluster.removal(&target.name).is_some_and(|removal| Some(removal.at) != outdated) {
-            return Ok(());
+    let add_removal = async |_: &Context, now: NamedCluster| {
+        if now.cluster.removal(&target.name).is_some_and(|removal| Some(removal.at) != outdated) {
+            return Ok(Change::Keep(Poll::Done(now)));
         }
         // Another removal may have been recorded meanwhile.
-        plan::check_database(named, target)?;
-        let (version, roster) = named.cluster.roster.clone().map(|key| (key.version, key.value)).unzip();
-        let mut roster = roster.unwrap_or_default();
+        plan::check_database(&now, target)?;
+        let mut roster = now.cluster.roster.as_ref().map(|key| key.value.clone()).unwrap_or_default();
         roster.remove(&target.name, Removal { at: clock::now(), node: node.clone(), node_id });
-        roster.generation = roster.generation.saturating_add(1);
-        let value = roster_json(&roster);
-        let written = ctx
-            .write(named, |dcs, timeout| dcs.set_auxiliary(AuxiliaryKey::Roster, value, version.as_ref(), timeout))
-            .await?;
-        if deadline.has_passed() || matches!(written, WriteResult::Failed(DcsError::Refused(_))) {
-            return require_done(written, "Recording the removal");
-        }
-        sleep(POLL_INTERVAL).await;
-    }
+        // The next poll reads the record.
+        Ok(Change::Write(roster, Poll::Incomplete(now)))
+    };
+    // The change recognizes its own record, so it is also repeated after a write of unknown outcome. The removal of the
+    // Raft leader causes such writes.
+    let attempt = async |ctx: &mut Context, now: NamedCluster| {
+        use UpdateError::{Declined, ReadFailed, WriteFailed};
+        ctx.update(&now, key::Roster, &add_removal).await.or_else(|error| {
+            let is_final =
+                matches!(error, Declined(_) | ReadFailed(DcsError::Refused(_)) | WriteFailed(DcsError::Refused(_)));
+            let failure = update_failure(error, "Recording the removal");
+            if is_final { Err(failure) } else { Ok(Poll::Waiting(failure)) }
+        })
+    };
+    *named = Follower::new(CHANGE_TIMEOUT).until(ctx, named, attempt).await?;
+    Ok(())
 }
 
 /// Empty unless the DCS is the embedded store.
@@ -222,14 +216,14 @@ async fn nodes(ctx: &mut Context, named: &NamedCluster) -> Result<Vec<Node>, Fai
 
 /// The nodes after the election that the removal of the Raft leader causes. During it, no voter reports a majority.
 async fn settled_nodes(ctx: &mut Context, named: &NamedCluster, before: &[Node]) -> Result<Vec<Node>, Failure> {
-    let deadline = Deadline::after(SETTLE_TIMEOUT);
-    loop {
-        let now = nodes(ctx, named).await;
-        if deadline.has_passed() || now.as_ref().is_ok_and(|now| plan::has_settled(before, now)) {
-            return now;
-        }
-        sleep(POLL_INTERVAL).await;
-    }
+    let check = async || {
+        Ok(match nodes(ctx, named).await {
+            Ok(now) if plan::has_settled(before, &now) => Poll::Done(now),
+            Ok(now) => Poll::Incomplete(now),
+            Err(failure) => Poll::Waiting(failure),
+        })
+    };
+    Follower::new(SETTLE_TIMEOUT).until_reported(check).await
 }
 
 /// A Raft leader that removes itself may not respond, so the membership shows whether the change was made.
@@ -237,17 +231,19 @@ async fn remove_node(ctx: &mut Context, target: &Target) -> Result<(), Failure> 
     let Some(Node { address, .. }) = &target.node else { return Ok(()) };
     progress(ctx, format_args!("Removing {address} from the embedded store"));
     let (deadline, mut last) = (Deadline::after(CHANGE_TIMEOUT), None);
-    loop {
+    let attempt = async || {
         let statuses = ctx.store_with_majority().await?;
         if statuses.of_majority().iter().flat_map(|status| &status.members).all(|node| node.address != *address) {
-            return Ok(());
+            return Ok(Poll::Done(()));
         }
         if deadline.has_passed() || matches!(last, Some(StoreError::Refused(_))) {
-            let reason = last.map(|error| format!(": {error}")).unwrap_or_default();
+            let reason = last.as_ref().map(|error| format!(": {error}")).unwrap_or_default();
             return Err(Failure::Command(format!("{address} is still a node of the embedded store{reason}")));
         }
         let client = statuses.client().ok_or_else(|| store::failure(&statuses))?;
         last = client.change(MemberChange::Remove { address: address.clone() }, deadline.left()).await.err();
-        sleep(POLL_INTERVAL).await;
-    }
+        // Only the next poll shows the result, so that one ends the wait at the deadline.
+        Ok(Poll::Working)
+    };
+    Follower::new(CHANGE_TIMEOUT).until_reported(attempt).await
 }

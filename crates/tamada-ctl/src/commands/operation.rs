@@ -12,10 +12,10 @@ use tamada_net::Detail;
 use tamada_net::clock::Deadline;
 use tamada_wire::events::one_line;
 use tamada_wire::rest::parse_progress;
-use tokio::time::sleep;
 
 use crate::context::{Context, Request};
 use crate::failure::Failure;
+use crate::follower::{Follower, LastLine, Poll};
 use crate::format::Format;
 use crate::members::{self, Columns, NamedCluster};
 use crate::outcome::describe_call_error;
@@ -23,9 +23,8 @@ use crate::selection::join_names;
 
 /// The member reads the backup repository before it responds.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(180);
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a command waits while no member makes progress. The agents carry on regardless.
-const PHASE_TIMEOUT: Duration = Duration::from_secs(300);
+pub const PHASE_TIMEOUT: Duration = Duration::from_secs(300);
 pub const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -90,85 +89,50 @@ fn no_response(name: &MemberName, error: CallError) -> Failure {
 /// So many long steps of a member extend the wait for one phase. An agent repeats a failing step without end.
 const MAX_STEPS: u32 = 5;
 
-/// Reads the DCS at intervals, prints each new step, and limits the wait for the next one.
-pub struct Follower {
-    shown: String,
-    timeout: Duration,
-    deadline: Deadline,
+/// Prints the members' long steps at intervals, and tells whether they make progress.
+pub struct Steps {
     next_progress: Deadline,
-    has_polled: bool,
     /// The only member whose steps count; `None` for all.
     member: Option<MemberName>,
+    phase: LastLine,
     /// The members whose step makes progress, and how many of each member's steps have ended or stalled in this phase.
     busy: BTreeSet<MemberName>,
     ended: BTreeMap<MemberName, u32>,
 }
 
-impl Follower {
-    pub fn new() -> Self {
-        Self::of(None, PHASE_TIMEOUT)
+impl Steps {
+    pub fn of(member: Option<MemberName>) -> Self {
+        let next_progress = Deadline::after(PROGRESS_INTERVAL);
+        Self { next_progress, member, phase: LastLine::default(), busy: BTreeSet::new(), ended: BTreeMap::new() }
     }
 
-    pub fn of(member: Option<MemberName>, timeout: Duration) -> Self {
-        let (deadline, next_progress) = (Deadline::after(timeout), Deadline::after(PROGRESS_INTERVAL));
-        Self {
-            shown: String::new(),
-            timeout,
-            deadline,
-            next_progress,
-            has_polled: false,
-            member,
-            busy: BTreeSet::new(),
-            ended: BTreeMap::new(),
-        }
-    }
-
-    pub async fn poll(&mut self, ctx: &mut Context, named: &NamedCluster) -> Result<NamedCluster, Failure> {
-        if std::mem::replace(&mut self.has_polled, true) {
-            sleep(POLL_INTERVAL).await;
-        }
-        ctx.read_again(named).await
-    }
-
-    pub fn show(&mut self, ctx: &mut Context, step: String) {
-        if self.print_if_new(ctx, step) {
-            self.ended.clear();
-            self.extend();
-        }
-    }
-
-    fn print_if_new(&mut self, ctx: &mut Context, line: String) -> bool {
-        let is_new = line != self.shown;
+    /// Prints the operation's phase if it is new, and returns whether it is.
+    pub fn show_phase(&mut self, ctx: &mut Context, line: String) -> bool {
+        let is_new = self.phase.show(ctx, line);
         if is_new {
-            print(ctx, &line);
-            self.shown = line;
+            self.ended.clear();
         }
         is_new
     }
 
-    pub fn extend(&mut self) {
-        self.deadline = Deadline::after(self.timeout);
-    }
-
-    pub fn has_timed_out(&self) -> bool {
-        self.deadline.has_passed()
-    }
-
-    /// Prints the members' long steps at intervals. The wait lasts for as long as one of them makes progress.
-    pub async fn show_progress(&mut self, ctx: &mut Context, cluster: &Cluster) {
+    /// Returns whether a step extends the wait.
+    pub async fn show_progress(&mut self, ctx: &mut Context, cluster: &Cluster) -> bool {
         if !self.next_progress.has_passed() {
-            return;
+            return false;
         }
+        let mut extends = false;
         for (name, member) in cluster.members.iter() {
-            if let Some(text) = self.read_step(name, get(ctx, member, "/tamada/progress")).await {
-                print(ctx, &format!("  {name}: {}", one_line(&text)));
+            if let Some(step) = self.read_step(name, get(ctx, member, "/tamada/progress")).await {
+                print(ctx, &format!("  {name}: {}", one_line(&step.text)));
+                extends |= step.extends_wait;
             }
         }
         self.next_progress = Deadline::after(PROGRESS_INTERVAL);
+        extends
     }
 
-    /// Returns the member's step that makes progress, and extends the wait for it.
-    async fn read_step(&mut self, name: &MemberName, request: impl Future<Output = Option<Value>>) -> Option<String> {
+    /// The member's step that makes progress.
+    async fn read_step(&mut self, name: &MemberName, request: impl Future<Output = Option<Value>>) -> Option<Step> {
         if self.member.as_ref().is_some_and(|member| member != name) {
             return None;
         }
@@ -178,49 +142,43 @@ impl Follower {
             return None;
         };
         self.busy.insert(name.clone());
-        if self.ended.get(name).is_none_or(|ended| *ended < MAX_STEPS) {
-            self.extend();
-        }
-        Some(parse_progress(&document).map_or_else(|| step.to_owned(), |progress| progress.to_string()))
+        Some(Step {
+            text: parse_progress(&document).map_or_else(|| step.to_owned(), |progress| progress.to_string()),
+            extends_wait: self.ended.get(name).is_none_or(|ended| *ended < MAX_STEPS),
+        })
     }
+}
 
-    pub fn check_deadline(
-        &self,
-        ctx: &Context,
-        named: &NamedCluster,
-        operation: &str,
-        phase: &str,
-        choices: &str,
-    ) -> Result<(), Failure> {
-        if !self.has_timed_out() {
-            return Ok(());
-        }
-        Err(Failure::Command(format!(
-            "The {operation} has made no progress in phase \"{phase}\" for {} s\nHint: see why with: {} why {}; then {choices}",
-            self.timeout.as_secs(),
-            ctx.prog,
-            named.scope
-        )))
-    }
+struct Step {
+    text: String,
+    extends_wait: bool,
+}
+
+/// How a command ends whose operation has stayed in one phase for [`PHASE_TIMEOUT`].
+pub fn stalled(ctx: &Context, named: &NamedCluster, operation: &str, phase: &str, choices: &str) -> Failure {
+    Failure::Command(format!(
+        "The {operation} has made no progress in phase \"{phase}\" for {} s\nHint: see why with: {} why {}; then {choices}",
+        PHASE_TIMEOUT.as_secs(),
+        ctx.prog,
+        named.scope
+    ))
 }
 
 /// Waits for a primary that all other members follow, and prints the cluster.
 pub async fn until_members_run(ctx: &mut Context, named: &NamedCluster) -> Result<(), Failure> {
-    let mut follower = Follower::new();
-    loop {
-        let named = follower.poll(ctx, named).await?;
-        let awaited = awaited(&named.cluster);
-        let Some(what) = awaited.as_ref().filter(|_| !follower.has_timed_out()) else {
-            members::show(&mut ctx.console, &named, Format::Pretty, Columns::AsNeeded);
-            if let Some(what) = awaited {
-                print(ctx, &format!("The agents still wait for {what}; see: {} why {}", ctx.prog, named.scope));
-            }
-            return if named.cluster.is_unlocked() { Err(Failure::Reported) } else { Ok(()) };
-        };
+    let (mut steps, mut line) = (Steps::of(None), LastLine::default());
+    let check = async |ctx: &mut Context, now: NamedCluster| {
+        let Some(what) = awaited(&now.cluster) else { return Ok(Poll::Done(now)) };
         // A change does not extend the wait, because a member may come and go forever.
-        follower.print_if_new(ctx, format!("Waiting for {what}"));
-        follower.show_progress(ctx, &named.cluster).await;
+        line.show(ctx, format!("Waiting for {what}"));
+        Ok(if steps.show_progress(ctx, &now.cluster).await { Poll::Working } else { Poll::Incomplete(now) })
+    };
+    let named = Follower::new(PHASE_TIMEOUT).until(ctx, named, check).await?;
+    members::show(&mut ctx.console, &named, Format::Pretty, Columns::AsNeeded);
+    if let Some(what) = awaited(&named.cluster) {
+        print(ctx, &format!("The agents still wait for {what}; see: {} why {}", ctx.prog, named.scope));
     }
+    if named.cluster.is_unlocked() { Err(Failure::Reported) } else { Ok(()) }
 }
 
 /// `None` unless the member responds with JSON at once.
@@ -255,29 +213,28 @@ mod tests {
 
     use super::*;
 
-    fn extends(follower: &mut Follower, name: &str, step: Option<&str>) -> bool {
-        follower.deadline = Deadline::after(Duration::ZERO);
-        follower.read_step(&name.into(), async { Some(json!({"step": step})) }).now_or_never().unwrap();
-        !follower.has_timed_out()
+    fn extends(steps: &mut Steps, name: &str, step: Option<&str>) -> bool {
+        let step = steps.read_step(&name.into(), async { Some(json!({"step": step})) }).now_or_never().unwrap();
+        step.is_some_and(|step| step.extends_wait)
     }
 
     #[test]
     fn a_long_step_extends_the_wait_until_it_has_begun_again_too_often() {
-        let mut follower = Follower::new();
+        let mut steps = Steps::of(None);
         for attempt in 0..=MAX_STEPS {
             for poll in 0..10 {
                 let step = format!("the clone, for {attempt}{poll} s");
-                assert_eq!(extends(&mut follower, "a", Some(&step)), attempt < MAX_STEPS, "{step}");
+                assert_eq!(extends(&mut steps, "a", Some(&step)), attempt < MAX_STEPS, "{step}");
             }
-            assert!((0..10).all(|_| !extends(&mut follower, "a", None)));
+            assert!((0..10).all(|_| !extends(&mut steps, "a", None)));
         }
-        assert!(extends(&mut follower, "b", Some("the clone")));
+        assert!(extends(&mut steps, "b", Some("the clone")));
     }
 
     #[test]
     fn the_wait_for_one_member_ignores_the_steps_of_others() {
-        let mut follower = Follower::of(Some("a".into()), PHASE_TIMEOUT);
-        assert!(!extends(&mut follower, "b", Some("the clone")));
-        assert!(extends(&mut follower, "a", Some("the checkpoint")));
+        let mut steps = Steps::of(Some("a".into()));
+        assert!(!extends(&mut steps, "b", Some("the clone")));
+        assert!(extends(&mut steps, "a", Some("the checkpoint")));
     }
 }

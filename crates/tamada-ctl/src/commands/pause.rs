@@ -8,21 +8,19 @@ use hyper::Method;
 use serde_json::{Value, json};
 use tamada_api::client::Response;
 use tamada_model::MemberName;
-use tamada_net::clock::Deadline;
-use tokio::time::sleep;
 
 use crate::cli::{Args, CLUSTER, WAIT};
 use crate::commands::flush::leader_first;
 use crate::commands::reload::loop_wait;
 use crate::context::{Context, Request};
 use crate::failure::Failure;
+use crate::follower::{Follower, Poll};
 use crate::members::NamedCluster;
 use crate::outcome::{describe_call_error, print_causes};
 use crate::selection::join_names;
 
 /// The member needs one DCS write to change the configuration.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Action {
@@ -116,25 +114,21 @@ fn print_success(ctx: &mut Context, action: Action) {
 async fn wait_for_all(ctx: &mut Context, before: &NamedCluster, action: Action) -> Result<(), Failure> {
     let verb = action.verb();
     ctx.console.print(format_args!("'{verb}' request sent, waiting until it is recognized by all nodes"));
-    ctx.console.flush();
     let loop_wait = loop_wait(before);
-    let deadline = Deadline::after(Duration::from_secs(loop_wait) + POLL_INTERVAL);
-    loop {
-        let expired = deadline.left().is_zero();
-        let behind = behind(before, &ctx.read_again(before).await?, action);
-        if behind.is_empty() {
-            print_success(ctx, action);
-            return Ok(());
-        }
-        // This is a failure: a member whose key does not change may be dead, but it may also be hung and still act on
-        // the old state.
-        if expired {
-            let behind = join_names(&behind);
-            ctx.console.print(format_args!("{behind} members didn't recognized pause state after {loop_wait} seconds"));
-            return Err(Failure::Reported);
-        }
-        sleep(POLL_INTERVAL.min(deadline.left())).await;
+    let check = async |_: &mut Context, now| {
+        let behind = behind(before, &now, action);
+        Ok(if behind.is_empty() { Poll::Done(behind) } else { Poll::Incomplete(behind) })
+    };
+    let behind = Follower::new(Duration::from_secs(loop_wait.saturating_add(1))).until(ctx, before, check).await?;
+    if behind.is_empty() {
+        print_success(ctx, action);
+        return Ok(());
     }
+    // This is a failure: a member whose key does not change may be dead, but it may also be hung and still act on the
+    // old state.
+    let behind = join_names(&behind);
+    ctx.console.print(format_args!("{behind} members didn't recognized pause state after {loop_wait} seconds"));
+    Err(Failure::Reported)
 }
 
 /// The members from before the request that have not published the new state yet.

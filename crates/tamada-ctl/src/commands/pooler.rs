@@ -10,16 +10,16 @@ use hyper::Method;
 use serde_json::{Value, json};
 use tamada_config::dynamic;
 use tamada_config::pooler::{self, POOLERS, Pooler};
+use tamada_dcs::Change;
 use tamada_diagnose::doctor::Code;
 use tamada_model::{Cluster, Member, MemberName};
-use tamada_net::clock::Deadline;
 use tamada_wire::diagnostics::{DIAGNOSTICS_PATH, Diagnostics, PoolerStatus, Problem};
-use tokio::time::sleep;
 
-use super::hba;
+use super::{config_key, hba};
 use crate::cli::{Args, CLUSTER, NAME, POOLER};
 use crate::context::{Context, Request};
 use crate::failure::Failure;
+use crate::follower::{Follower, Poll};
 use crate::format::{EmptyCells, Format, Sheet};
 use crate::members::NamedCluster;
 use crate::selection::join_names;
@@ -28,7 +28,6 @@ use crate::selection::join_names;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(6);
 /// For the members to read the change, and for the leader to apply it.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
-const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 pub async fn add(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let Some((name, address)) = args.text(POOLER).and_then(|text| text.split_once('=')) else {
@@ -150,14 +149,12 @@ async fn store(
     name: &str,
     entry: impl Fn(&[Pooler]) -> Result<Option<Value>, Failure>,
 ) -> Result<NamedCluster, Failure> {
-    for _ in 0..hba::ATTEMPTS {
-        let named = hba::read(ctx, args).await?;
-        let Some(value) = entry(&registered(&named.cluster))? else { return Ok(named) };
-        if hba::write(ctx, &named, &json!({POOLERS: {name: value}})).await? {
-            return Ok(named);
-        }
-    }
-    Err(hba::conflict())
+    let named = hba::read(ctx, args).await?;
+    let plan = async |_: &Context, now: &NamedCluster| {
+        let value = entry(&registered(&now.cluster))?;
+        Ok(value.map_or(Change::Keep(()), |value| Change::Write(json!({POOLERS: {name: value}}), ())))
+    };
+    config_key::patch(ctx, &named, config_key::edited_concurrently(), plan).await.map(|()| named)
 }
 
 /// Returns the last reports, also after the timeout.
@@ -167,15 +164,11 @@ async fn await_reports(
     are_final: impl Fn(&NamedCluster, &Reports) -> bool,
 ) -> Result<(NamedCluster, Reports), Failure> {
     ctx.if_interrupted = Some(Failure::command("Stopped waiting; the change is stored, and the members will apply it"));
-    let deadline = Deadline::after(APPLY_TIMEOUT);
-    loop {
-        let named = ctx.read_again(named).await?;
-        let reports = Reports::take(ctx, &named.cluster).await;
-        if are_final(&named, &reports) || deadline.has_passed() {
-            return Ok((named, reports));
-        }
-        sleep(POLL_INTERVAL).await;
-    }
+    let check = async |ctx: &mut Context, now: NamedCluster| {
+        let reports = Reports::take(ctx, &now.cluster).await;
+        Ok(if are_final(&now, &reports) { Poll::Done((now, reports)) } else { Poll::Incomplete((now, reports)) })
+    };
+    Follower::new(APPLY_TIMEOUT).until(ctx, named, check).await
 }
 
 /// Such a pooler works for the drivers that prepare no statements.

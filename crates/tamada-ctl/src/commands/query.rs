@@ -10,7 +10,6 @@ use tamada_wire::json;
 
 use crate::cli::{Args, CLUSTER, COMMAND, DBNAME, DELIMITER, FILE, FORMAT, MEMBER, PASSWORD, ROLE, USERNAME};
 use crate::clock;
-use crate::commands::list::interval;
 use crate::console::Console;
 use crate::context::Context;
 use crate::failure::Failure;
@@ -18,6 +17,7 @@ use crate::format::Format;
 use crate::formation;
 use crate::roles::{self, RoleFilter};
 use crate::table::{Align, Column, Table};
+use crate::watch;
 
 const CONNECT_TIMEOUT_SECONDS: &str = "5";
 const TAB_WIDTH: usize = 8;
@@ -49,8 +49,9 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
             }
         }
         ctx.console.flush();
-        let Some(interval) = interval(args).filter(|_| !ctx.console.is_broken()) else { return Ok(()) };
-        tokio::time::sleep(interval).await;
+        if !watch::next_round(&ctx.console, args).await {
+            return Ok(());
+        }
     }
 }
 

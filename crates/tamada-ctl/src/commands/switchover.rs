@@ -15,10 +15,11 @@ use tamada_model::{CandidateRule, Cluster, FailoverRequest, MemberName, Obstacle
 
 use crate::cli::{Args, CANDIDATE, CLUSTER, FORCE, LEADER, SCHEDULED};
 use crate::clock::{self, When};
-use crate::commands::operation::{Follower, PROGRESS_INTERVAL};
+use crate::commands::operation::{PROGRESS_INTERVAL, Steps};
 use crate::commands::reload::loop_wait;
 use crate::context::{Context, Request, require_done};
 use crate::failure::Failure;
+use crate::follower::{Follower, Poll};
 use crate::format::Format;
 use crate::formation;
 use crate::members::{self, Columns, NamedCluster};
@@ -294,16 +295,18 @@ pub(super) async fn await_slow_handover(
     response: &Response,
 ) -> Option<MemberName> {
     let former = named.cluster.leader_name().filter(|_| crate::outcome::is_indeterminate(response))?;
-    let mut follower = Follower::of(Some(former.clone()), 3 * PROGRESS_INTERVAL);
-    while !follower.has_timed_out() {
-        let cluster = follower.poll(ctx, named).await.ok()?.cluster;
-        match cluster.leader_name() {
-            Some(leader) if leader != former => return Some(leader.clone()),
-            Some(_) if cluster.failover.is_none() => return None,
-            Some(_) | None => follower.show_progress(ctx, &cluster).await,
-        }
-    }
-    None
+    let mut steps = Steps::of(Some(former.clone()));
+    let check = async |ctx: &mut Context, NamedCluster { cluster, .. }| {
+        Ok(match cluster.leader_name() {
+            Some(leader) if leader != former => Poll::Done(Some(leader.clone())),
+            Some(_) if cluster.failover.is_none() => Poll::Done(None),
+            Some(_) | None => match steps.show_progress(ctx, &cluster).await {
+                true => Poll::Working,
+                false => Poll::Incomplete(None),
+            },
+        })
+    };
+    Follower::new(3 * PROGRESS_INTERVAL).until(ctx, named, check).await.ok()?
 }
 
 /// In the words of the member's own response.

@@ -8,6 +8,7 @@ mod case;
 mod etcd;
 mod mask;
 mod member;
+mod outage;
 mod runner;
 
 use std::fs;
@@ -17,14 +18,20 @@ use etcd::Etcd;
 
 #[test]
 fn output_matches_patronictl() {
-    let failed = run_all("patronictl", Recording::Fixed);
+    let failed = run_all(&Etcd::start(), "patronictl", Recording::Fixed);
     assert!(failed.is_empty(), "{}", failed.join("\n\n"));
 }
 
 #[test]
 fn deliberate_differences_from_patronictl() {
     let recording = if std::env::var_os("UPDATE_CASES").is_some() { Recording::Updated } else { Recording::Fixed };
-    let failed = run_all("tamada", recording);
+    let etcd = Etcd::start();
+    let failed = std::thread::scope(|scope| {
+        // These mostly wait, as do some of the cases.
+        scope.spawn(|| outage::pitr_follows_on(&etcd));
+        scope.spawn(|| outage::upgrade_follows_on(&etcd));
+        run_all(&etcd, "tamada", recording)
+    });
     assert!(failed.is_empty(), "{}", failed.join("\n\n"));
 }
 
@@ -35,12 +42,11 @@ enum Recording {
 }
 
 /// Runs the cases of one directory concurrently, and returns a diff for each that failed.
-fn run_all(directory: &str, recording: Recording) -> Vec<String> {
-    let etcd = Etcd::start();
+fn run_all(etcd: &Etcd, directory: &str, recording: Recording) -> Vec<String> {
     let cases = files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cases").join(directory));
     assert!(!cases.is_empty(), "no cases in {directory}");
     std::thread::scope(|scope| {
-        let running: Vec<_> = cases.iter().map(|file| scope.spawn(|| check(&etcd, file, recording))).collect();
+        let running: Vec<_> = cases.iter().map(|file| scope.spawn(|| check(etcd, file, recording))).collect();
         running.into_iter().filter_map(|case| case.join().expect("a case does not panic")).collect()
     })
 }

@@ -7,14 +7,16 @@ use std::time::Duration;
 use hyper::Method;
 use serde_json::{Value, json};
 use tamada_config::dynamic::resolve;
+use tamada_dcs::Change;
 use tamada_model::document::same;
 use tamada_model::{Document, MemberName};
 use tamada_pg_client::hba::line::LineError;
 use tamada_pg_client::hba::{line, members, order};
 
 use super::survey::{self, Survey, require_equal};
-use super::{ATTEMPTS, configured, conflict, read, warn, write};
+use super::{configured, read, warn};
 use crate::cli::Args;
+use crate::commands::config_key::{self, edited_concurrently};
 use crate::commands::show_config::effective;
 use crate::context::{Context, Request};
 use crate::failure::Failure;
@@ -61,14 +63,12 @@ impl Migration<'_> {
     /// Makes the checks again, and writes what `/config` lacks.
     pub fn share(&self) -> Result<(), MigrationRefused> {
         self.run(async |ctx| {
-            for _ in 0..ATTEMPTS {
-                let named = read(ctx, &Args::default()).await?;
-                let (_, patch) = self.plan(ctx, &named).await?;
-                if patch.is_null() || write(ctx, &named, &patch).await? {
-                    return Ok(());
-                }
-            }
-            Err(conflict())
+            let named = read(ctx, &Args::default()).await?;
+            let plan = async |ctx: &Context, now: &NamedCluster| {
+                let (_, patch) = self.plan(ctx, now).await?;
+                Ok(if patch.is_null() { Change::Keep(()) } else { Change::Write(patch, ()) })
+            };
+            config_key::patch(ctx, &named, edited_concurrently(), plan).await
         })
     }
 

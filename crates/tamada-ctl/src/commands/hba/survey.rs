@@ -8,7 +8,6 @@ use hyper::Method;
 use serde_json::{Value, json};
 use tamada_config::dynamic::shared_settings;
 use tamada_model::{Member, MemberName};
-use tamada_net::clock::Deadline;
 use tamada_pg_client::hba::line;
 use tamada_pg_client::hba::line::LineError;
 use tamada_wire::hba::{HBA_PATH, HbaStatus, Override, Verdict};
@@ -17,13 +16,13 @@ use super::{configured, warn};
 use crate::commands::edit_config::diff;
 use crate::context::{Context, Request};
 use crate::failure::Failure;
+use crate::follower::{Follower, Poll};
 use crate::members::NamedCluster;
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
 /// On top of `ttl`, in which a member either reads `/config` or loses its key.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(20);
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Why a member has no status.
 #[derive(Debug, thiserror::Error)]
@@ -166,10 +165,7 @@ pub fn require_equal(a: (&str, &[String]), b: (&str, &[String]), hint: &str) -> 
 /// Waits until each running member, or `only` one, has loaded the newest list in `/config`.
 pub async fn await_loaded(ctx: &mut Context, named: &NamedCluster, only: Option<&MemberName>) -> Result<(), Failure> {
     let (settings, _) = shared_settings(&named.config_in_force(), ctx.dcs_config()?.section());
-    let deadline = Deadline::after(settings.ttl + LOAD_TIMEOUT);
-    ctx.console.flush();
-    loop {
-        let named = ctx.read_again(named).await?;
+    let check = async |ctx: &mut Context, named: NamedCluster| {
         let wanted = line::rules(&configured(&named.config_in_force()).unwrap_or_default());
         let wanted: Vec<_> = wanted.iter().map(|rule| line::masked(rule)).collect();
         let survey = Survey::take(ctx, &named, None).await;
@@ -177,7 +173,7 @@ pub async fn await_loaded(ctx: &mut Context, named: &NamedCluster, only: Option<
         for (name, status) in survey.0.iter().filter(|(name, _)| only.is_none_or(|only| only == *name)) {
             match status {
                 Ok(HbaStatus { overridden_by: Some(setting), .. }) => waiting.push(describe(name, setting)),
-                Ok(status) if status.loaded && status.rules.as_ref() == Some(&wanted) => loaded.push(name.as_str()),
+                Ok(status) if status.loaded && status.rules.as_ref() == Some(&wanted) => loaded.push(name.to_string()),
                 Ok(HbaStatus { running: false, .. }) | Err(NoStatus::Down) => {
                     skipped.push(format!("{name} is down, and loads the rules when it starts"));
                 }
@@ -191,18 +187,17 @@ pub async fn await_loaded(ctx: &mut Context, named: &NamedCluster, only: Option<
                 }
             }
         }
-        if !waiting.is_empty() && !deadline.has_passed() {
-            tokio::time::sleep(POLL_INTERVAL).await;
-            continue;
-        }
-        if only.is_none() && !loaded.is_empty() {
-            ctx.console.print(format_args!("Loaded on {}", loaded.join(", ")));
-        }
-        warn(ctx, skipped);
-        if waiting.is_empty() {
-            return Ok(());
-        }
-        let hint = format!("the agents keep trying; see `{} why`", ctx.prog);
-        return Err(Failure::Command(format!("The rules are stored, but {}", waiting.join("; "))).with_hints([hint]));
+        let poll = if waiting.is_empty() { Poll::Done } else { Poll::Incomplete };
+        Ok(poll((loaded, skipped, waiting)))
+    };
+    let (loaded, skipped, waiting) = Follower::new(settings.ttl + LOAD_TIMEOUT).until(ctx, named, check).await?;
+    if only.is_none() && !loaded.is_empty() {
+        ctx.console.print(format_args!("Loaded on {}", loaded.join(", ")));
     }
+    warn(ctx, skipped);
+    if waiting.is_empty() {
+        return Ok(());
+    }
+    let hint = format!("the agents keep trying; see `{} why`", ctx.prog);
+    Err(Failure::Command(format!("The rules are stored, but {}", waiting.join("; "))).with_hints([hint]))
 }

@@ -7,13 +7,11 @@ use hyper::Method;
 use serde_json::Value;
 use tamada_diagnose::Unfenced;
 use tamada_model::{Member, MemberName, Role};
-use tamada_net::clock::Deadline;
-use tokio::time::sleep;
 
-use super::POLL_INTERVAL;
 use crate::commands::reload::{loop_wait, ttl};
 use crate::context::{Context, Request};
 use crate::failure::Failure;
+use crate::follower::{self, Follower, Poll};
 use crate::members::NamedCluster;
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -26,7 +24,7 @@ pub async fn check(ctx: &mut Context, named: &mut NamedCluster) -> Result<(), Fa
     if let Some(unfenced) = Unfenced::find(&named.cluster, named.mode()) {
         ctx.console.print_error(&format!("Warning: {}", unfenced.warning()));
         ctx.console.print_error(&format!("Resuming in {} s. Interrupt to stay paused", UNFENCED_DELAY.as_secs()));
-        sleep(UNFENCED_DELAY).await;
+        follower::delay(UNFENCED_DELAY).await;
         *named = ctx.read_again(named).await?;
     }
     let cluster = &named.cluster;
@@ -69,12 +67,8 @@ async fn wait_for_lock(
         "Warning: {name} is a primary, but the leader lock names {holder}, as after a rename. A resume would demote \
          {name}, so it waits up to {seconds} s for {name} to take the lock. Interrupt to stay paused"
     ));
-    let deadline = Deadline::after(Duration::from_secs(seconds));
-    while !deadline.has_passed() {
-        sleep(POLL_INTERVAL.min(deadline.left())).await;
-        if ctx.read_again(named).await?.cluster.leader_name() == Some(name) {
-            return Ok(true);
-        }
-    }
-    Ok(false)
+    let check = async |_: &mut Context, now: NamedCluster| {
+        Ok(if now.cluster.leader_name() == Some(name) { Poll::Done(true) } else { Poll::Incomplete(false) })
+    };
+    Follower::new(Duration::from_secs(seconds)).until(ctx, named, check).await
 }

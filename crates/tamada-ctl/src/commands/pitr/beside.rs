@@ -12,14 +12,13 @@ use tamada_wire::beside::{BESIDE_PATH, BesideResponse, CopyState, CopyStatus};
 
 use super::{chosen_member, start_request};
 use crate::cli::{Args, DRY_RUN, KEEP, MEMBER, PORT, RESUME, SKIP_ARCHIVING, TARGET_LSN, TARGET_NAME, TARGET_TIME};
-use crate::commands::operation::REQUEST_TIMEOUT;
+use crate::commands::operation::{PROGRESS_INTERVAL, REQUEST_TIMEOUT, print};
 use crate::context::{Context, Request};
 use crate::failure::Failure;
+use crate::follower::{Follower, Poll};
 use crate::members::NamedCluster;
 use crate::outcome::describe_call_error;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 /// The agent ends a restore that hangs, so the command gives up only on an agent that does not respond.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -147,20 +146,17 @@ async fn follow(ctx: &mut Context, named: &NamedCluster, host: Host<'_>) -> Resu
     let hint = [format!("follow it with: {command} --beside --resume; or remove it with: {command} --discard")];
     ctx.if_interrupted =
         Some(Failure::Command(format!("Interrupted, but {name} goes on with the copy")).with_hints(hint.clone()));
-    let (mut silence, mut next_progress) = (Deadline::after(SILENCE_TIMEOUT), Deadline::after(PROGRESS_INTERVAL));
-    loop {
-        ctx.console.flush();
-        tokio::time::sleep(POLL_INTERVAL).await;
+    ctx.console.flush();
+    let mut next_progress = Deadline::after(PROGRESS_INTERVAL);
+    let check = async || {
         let copy = match status(ctx, host).await {
             Ok(copy) => copy.ok_or_else(|| gone(host))?,
-            Err(error) if silence.has_passed() => return Err(Failure::from(error).with_hints(hint)),
-            Err(_) => continue,
+            Err(error) => return Ok(Poll::Waiting(Failure::from(error).with_hints(hint.clone()))),
         };
-        silence = Deadline::after(SILENCE_TIMEOUT);
         match copy.state {
             CopyState::Working { progress } if next_progress.has_passed() => {
                 next_progress = Deadline::after(PROGRESS_INTERVAL);
-                ctx.console.print(format_args!("  {progress}"));
+                print(ctx, &format!("  {progress}"));
             }
             CopyState::Planned | CopyState::Working { .. } => {}
             CopyState::Failed { error } => {
@@ -177,10 +173,12 @@ async fn follow(ctx: &mut Context, named: &NamedCluster, host: Host<'_>) -> Resu
                     copy.target,
                     expires_at.utc()
                 ));
-                return Ok(());
+                return Ok(Poll::Done(()));
             }
         }
-    }
+        Ok(Poll::Working)
+    };
+    Follower::new(SILENCE_TIMEOUT).until_reported(check).await
 }
 
 fn gone((name, _): Host) -> Failure {

@@ -5,10 +5,11 @@ use tamada_net::clock::Deadline;
 use tamada_wire::rest::parse_progress;
 
 use crate::cli::{Args, FORCE};
-use crate::commands::operation::{Follower, PROGRESS_INTERVAL, get, print, until_members_run};
+use crate::commands::operation::{PHASE_TIMEOUT, PROGRESS_INTERVAL, Steps, get, print, stalled, until_members_run};
 use crate::console::Confirmation;
 use crate::context::Context;
 use crate::failure::Failure;
+use crate::follower::{Follower, Poll};
 use crate::members::NamedCluster;
 use crate::selection::join_names;
 
@@ -18,20 +19,14 @@ pub async fn to_the_end(ctx: &mut Context, args: &Args, named: &NamedCluster, id
     let choices = format!("continue with: {command} --resume; or go back with: {command} --abort");
     ctx.if_interrupted =
         Some(Failure::Command(format!("Interrupted, but the agents go on with the recovery\nHint: {choices}")));
-    let (mut follower, mut next_progress) = (Follower::new(), Deadline::after(PROGRESS_INTERVAL));
-    loop {
-        let named = follower.poll(ctx, named).await?;
+    let (mut steps, mut next_progress) = (Steps::of(None), Deadline::after(PROGRESS_INTERVAL));
+    let check = async |ctx: &mut Context, named: NamedCluster| {
         let pitr = named.cluster.pitr.as_ref().map(|key| &key.value).filter(|pitr| pitr.id == id);
         let pitr = pitr.ok_or_else(|| Failure::command("Another request has replaced this recovery"))?;
-        follower.show(ctx, step(&named.cluster, pitr));
+        let is_new = steps.show_phase(ctx, step(&named.cluster, pitr));
         let error = pitr.error.as_deref();
         match (pitr.phase, named.cluster.member(&pitr.member)) {
-            (PitrPhase::Completed, _) => {
-                ctx.if_interrupted = None;
-                until_members_run(ctx, &named).await?;
-                print(ctx, "The recovery is complete. The leader takes a new backup now.");
-                return Ok(());
-            }
+            (PitrPhase::Completed, _) => return Ok(Poll::Done(named)),
             (PitrPhase::Aborted, _) => {
                 return Err(error.map_or(Failure::Reported, |error| {
                     Failure::Command(format!(
@@ -63,13 +58,21 @@ pub async fn to_the_end(ctx: &mut Context, args: &Args, named: &NamedCluster, id
             }
             // These take as long as the database needs. The agent ends them if they make no progress.
             (PitrPhase::Restoring, Some(_)) => {}
-            (PitrPhase::Archiving, Some(_)) if has_primary(&named) && !named.mode().pause => follower.extend(),
+            (PitrPhase::Archiving, Some(_)) if has_primary(&named) && !named.mode().pause => {}
             (phase, Some(_)) => {
-                follower.show_progress(ctx, &named.cluster).await;
-                follower.check_deadline(ctx, &named, "recovery", phase.text(), &choices)?;
+                if !steps.show_progress(ctx, &named.cluster).await && !is_new {
+                    return Ok(Poll::Waiting(stalled(ctx, &named, "recovery", phase.text(), &choices)));
+                }
             }
         }
-    }
+        Ok(Poll::Working)
+    };
+    let goes_on = format!("the agents go on with the recovery when the DCS is back; then {choices}");
+    let named = Follower::new(PHASE_TIMEOUT).with_outage_hint(goes_on).until(ctx, named, check).await?;
+    ctx.if_interrupted = None;
+    until_members_run(ctx, &named).await?;
+    print(ctx, "The recovery is complete. The leader takes a new backup now.");
+    Ok(())
 }
 
 fn has_primary(named: &NamedCluster) -> bool {

@@ -7,11 +7,11 @@ use serde_json::Value;
 use tamada_model::document::scalar_text;
 use tamada_model::{Member, MemberName, State};
 use tamada_wire::rest::parse_progress;
-use tokio::time::sleep;
 
 use super::progress_bar;
 use crate::context::{Context, Request};
 use crate::failure::Failure;
+use crate::follower::{self, Follower, Poll};
 use crate::selection::{Clusters, join_names};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -90,9 +90,10 @@ pub async fn until_finished(
         let names: Vec<MemberName> = watched.iter().map(|member| member.name.clone()).collect();
         ctx.console.print(format_args!("Waiting for reinitialize to complete on: {}", join_names(&names)));
         ctx.console.flush();
-        let finished = 'polling: loop {
-            show_progress(ctx, clusters, &names).await;
-            sleep(POLL_INTERVAL).await;
+        show_progress(ctx, clusters, &names).await;
+        // Right after the request, a member may not have begun.
+        follower::delay(POLL_INTERVAL).await;
+        let check = async || {
             for (position, (member, name)) in watched.iter_mut().zip(&names).enumerate() {
                 let status = status(ctx, clusters.member(name)).await;
                 let progress = member.observe(status.as_ref());
@@ -115,9 +116,12 @@ pub async fn until_finished(
                         )));
                     }
                 }
-                break 'polling position;
+                return Ok(Poll::Done(position));
             }
+            show_progress(ctx, clusters, &names).await;
+            Ok(Poll::Working)
         };
+        let finished = Follower::without_limit().every(POLL_INTERVAL).until_reported(check).await?;
         watched.remove(finished);
     }
     Ok(completed)

@@ -16,14 +16,13 @@ use tamada_api::client::Response;
 use tamada_model::document::boolean;
 use tamada_model::restart_parameters::LimitChange;
 use tamada_model::{CandidateRule, MemberName, PendingRestart};
-use tamada_net::clock::Deadline;
-use tokio::time::sleep;
 
 use crate::cli::{ALL, Args, TIMEOUT};
 use crate::commands::reload::loop_wait;
 use crate::commands::switchover;
 use crate::context::{Context, Request};
 use crate::failure::Failure;
+use crate::follower::{self, Follower, Poll};
 use crate::format::Format;
 use crate::members::{self, Columns, NamedCluster};
 use crate::outcome::{describe_call_error, warnings};
@@ -31,7 +30,6 @@ use crate::selection::{self, Selection};
 use plan::{Pass, Pending, Step};
 use status::Status;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The time that a member needs to reload a configuration that it has read, and to find what is pending.
 const RELOAD_TIME: Duration = Duration::from_secs(1);
 
@@ -129,6 +127,13 @@ fn refusal(name: &MemberName, response: &Response) -> String {
     format!("{name} responded with status {}: {}{causes}", response.status, response.text())
 }
 
+fn reason(failure: Failure) -> String {
+    match failure {
+        Failure::Command(reason) | Failure::Usage(reason) => reason,
+        Failure::Reported | Failure::Critical | Failure::Aborted => "the DCS could not be read".to_owned(),
+    }
+}
+
 fn pending(statuses: &Statuses) -> Pending {
     statuses.iter().filter_map(|(name, status)| Some((name.clone(), status.pending_restart()?))).collect()
 }
@@ -148,7 +153,7 @@ async fn settled_statuses(ctx: &mut Context, named: &NamedCluster) -> Result<Sta
         let check = |now: &Status| has_read(now).then_some(()).ok_or_else(|| "has not read the DCS".to_owned());
         wait_for(ctx, named, name, Duration::from_secs(2 * loop_wait(named) + 10), check).await?;
     }
-    sleep(RELOAD_TIME).await;
+    follower::delay(RELOAD_TIME).await;
     statuses(ctx, named).await
 }
 
@@ -176,16 +181,13 @@ async fn wait_for(
     timeout: Duration,
     check: impl Fn(&Status) -> Result<(), String>,
 ) -> Result<Status, String> {
-    let deadline = Deadline::after(timeout);
-    loop {
-        match Status::of_running(ctx, named, name).await.and_then(|status| check(&status).map(|()| status)) {
-            Ok(status) => return Ok(status),
-            Err(problem) if deadline.has_passed() => {
-                return Err(format!("after {} s, {name} {problem}", timeout.as_secs()));
-            }
-            Err(_) => sleep(POLL_INTERVAL).await,
-        }
-    }
+    let poll = async || {
+        Ok(match Status::of_running(ctx, named, name).await.and_then(|status| check(&status).map(|()| status)) {
+            Ok(status) => Poll::Done(status),
+            Err(problem) => Poll::Waiting(format!("after {} s, {name} {problem}", timeout.as_secs())),
+        })
+    };
+    Follower::new(timeout).until_reported(poll).await
 }
 
 fn show_plan(ctx: &mut Context, named: &NamedCluster, leader: &MemberName, pending: &Pending, steps: &[Step]) {
@@ -249,21 +251,22 @@ impl Rolling<'_> {
     }
 
     async fn read(&self, ctx: &mut Context) -> Result<NamedCluster, String> {
-        ctx.read_again(self.named).await.map_err(|failure| match failure {
-            Failure::Command(reason) | Failure::Usage(reason) => reason,
-            Failure::Reported | Failure::Critical | Failure::Aborted => "the DCS could not be read".to_owned(),
-        })
+        ctx.read_again(self.named).await.map_err(reason)
+    }
+
+    async fn read_unchanged_cluster(&self, ctx: &mut Context) -> Result<NamedCluster, String> {
+        let now = self.read(ctx).await?;
+        self.check_unchanged(&now).map(|()| now)
     }
 
     /// The plan holds only for the leader and the configuration that it was made for.
-    async fn read_unchanged_cluster(&self, ctx: &mut Context) -> Result<NamedCluster, String> {
-        let now = self.read(ctx).await?;
-        match undisturbed_leader(&now)? {
+    fn check_unchanged(&self, now: &NamedCluster) -> Result<(), String> {
+        match undisturbed_leader(now)? {
             leader if leader != self.leader => Err(format!("{leader} has replaced {} as the leader", self.leader)),
             _ if now.config_in_force() != self.named.config_in_force() => {
                 Err("the dynamic configuration has changed since the plan was made".to_owned())
             }
-            _ => Ok(now),
+            _ => Ok(()),
         }
     }
 
@@ -406,22 +409,25 @@ impl Rolling<'_> {
 
     /// The leader removes a restarting standby from `/sync`, and lists it again one or two HA cycles after its return.
     async fn wait_for_synchronous_candidate(&self, ctx: &mut Context) -> Result<(), String> {
-        let deadline = Deadline::after(self.timeout());
-        while self.named.mode().synchronous {
-            let leader = self.status(ctx, self.leader).await?;
-            let NamedCluster { cluster, .. } = self.read_unchanged_cluster(ctx).await?;
-            let sync = cluster.trusted_sync().map_err(|outdated| outdated.to_string())?;
-            let rule = CandidateRule::among(&cluster, Some(sync));
-            let mut candidates =
-                cluster.members.iter().filter(|(name, key)| rule.obstacles_in_keys(name, key).next().is_none());
-            if candidates.any(|(name, _)| leader.has_synchronous_standby(name)) {
-                break;
-            }
-            if deadline.has_passed() {
-                return Err(format!("after {} s, no synchronous standby can take over", self.timeout().as_secs()));
-            }
-            sleep(POLL_INTERVAL).await;
+        if !self.named.mode().synchronous {
+            return Ok(());
         }
-        Ok(())
+        let timeout =
+            Failure::Command(format!("after {} s, no synchronous standby can take over", self.timeout().as_secs()));
+        let check = async |ctx: &mut Context, now: NamedCluster| {
+            let has_candidate = self.has_synchronous_candidate(ctx, &now).await.map_err(Failure::Command)?;
+            Ok(if has_candidate { Poll::Done(()) } else { Poll::Waiting(timeout.clone()) })
+        };
+        Follower::new(self.timeout()).until(ctx, self.named, check).await.map_err(reason)
+    }
+
+    async fn has_synchronous_candidate(&self, ctx: &Context, now: &NamedCluster) -> Result<bool, String> {
+        let leader = self.status(ctx, self.leader).await?;
+        self.check_unchanged(now)?;
+        let sync = now.cluster.trusted_sync().map_err(|outdated| outdated.to_string())?;
+        let rule = CandidateRule::among(&now.cluster, Some(sync));
+        let mut candidates =
+            now.cluster.members.iter().filter(|(name, key)| rule.obstacles_in_keys(name, key).next().is_none());
+        Ok(candidates.any(|(name, _)| leader.has_synchronous_standby(name)))
     }
 }

@@ -3,21 +3,19 @@
 use tamada_diagnose::store::NodeStatuses;
 
 use crate::cli::Args;
-use crate::commands::list::interval;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::format::Format;
-use crate::store;
+use crate::{store, watch};
 
 pub async fn status(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     loop {
         let nodes = ctx.store_statuses().await?;
         show(ctx, &nodes, Format::from_args(args));
         ctx.console.flush();
-        let Some(interval) = interval(args).filter(|_| !ctx.console.is_broken()) else {
+        if !watch::next_round(&ctx.console, args).await {
             return require_majority(&nodes);
-        };
-        tokio::time::sleep(interval).await;
+        }
         ctx.console.clear_screen();
     }
 }

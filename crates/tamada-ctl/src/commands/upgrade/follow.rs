@@ -7,9 +7,10 @@ use tamada_model::{Upgrade, UpgradePhase, UpgradeStep};
 use tamada_wire::events::one_line;
 
 use super::{command, plan};
-use crate::commands::operation::{Follower, print, until_members_run};
+use crate::commands::operation::{PHASE_TIMEOUT, Steps, print, stalled, until_members_run};
 use crate::context::Context;
 use crate::failure::Failure;
+use crate::follower::{Follower, Poll};
 use crate::members::NamedCluster;
 
 pub async fn to_the_end(ctx: &mut Context, named: &NamedCluster, first: &Upgrade) -> Result<(), Failure> {
@@ -37,31 +38,38 @@ pub async fn phases(ctx: &mut Context, named: &NamedCluster, first: &Upgrade) ->
     use UpgradePhase::*;
     let is_rollback = matches!(first.phase, StoppingForRollback | RollingBack);
     let max_pause = if first.phase == Checking { plan::max_pause(ctx, named).await } else { None };
-    let (mut follower, mut shown) = (Follower::new(), BTreeSet::new());
-    let mut upgrade = first.clone();
-    let mut has_leader = true;
-    loop {
-        let phase = upgrade.phase;
+    let (command, mut steps, mut shown) = (command(ctx, named), Steps::of(None), BTreeSet::new());
+    // Returns whether a new phase has begun.
+    let mut show = |ctx: &mut Context, steps: &mut Steps, upgrade: &Upgrade| {
         let estimate = upgrade.members.values().find_map(|report| report.check.estimate);
-        let lines = reports(&upgrade).into_iter().chain(estimate.map(|time| plan::estimate(time, max_pause)));
+        let lines = reports(upgrade).into_iter().chain(estimate.map(|time| plan::estimate(time, max_pause)));
         lines.filter(|line| !is_rollback && shown.insert(line.clone())).for_each(|line| print(ctx, &line));
-        if !phase.is_active() {
-            break;
-        }
-        let next = next_step(&upgrade, &command(ctx, named)).unwrap_or_default();
+        let next = next_step(upgrade, &command).unwrap_or_default();
         ctx.if_interrupted = Some(Failure::Command(format!("Interrupted, but the agents go on\nHint: {next}")));
-        follower.show(ctx, format!("{}: {}", phase.text(), state(&upgrade)));
-        // These take as long as the database needs. The leader's agent ends them if they make no progress.
-        if has_leader && matches!(phase, Checking | Upgrading | Linking | Finishing) {
-            follower.extend();
-        }
-        follower.check_deadline(ctx, named, "upgrade", phase.text(), &next)?;
-        let cluster = follower.poll(ctx, named).await?.cluster;
-        has_leader = !cluster.is_unlocked();
-        follower.show_progress(ctx, &cluster).await;
-        let key = cluster.upgrade.as_ref().filter(|key| key.value.plan.id == first.plan.id);
-        upgrade = key.ok_or_else(|| Failure::command("Another request has replaced this upgrade"))?.value.clone();
-    }
+        upgrade.phase.is_active() && steps.show_phase(ctx, format!("{}: {}", upgrade.phase.text(), state(upgrade)))
+    };
+    show(ctx, &mut steps, first);
+    let check = async |ctx: &mut Context, now: NamedCluster| {
+        let has_progress = steps.show_progress(ctx, &now.cluster).await;
+        let key = now.cluster.upgrade.as_ref().filter(|key| key.value.plan.id == first.plan.id);
+        let upgrade = &key.ok_or_else(|| Failure::command("Another request has replaced this upgrade"))?.value;
+        let is_new = show(ctx, &mut steps, upgrade);
+        Ok(match upgrade.phase {
+            phase if !phase.is_active() => Poll::Done(upgrade.clone()),
+            _ if is_new || has_progress => Poll::Working,
+            // These take as long as the database needs. The leader's agent ends them if they make no progress.
+            Checking | Upgrading | Linking | Finishing if !now.cluster.is_unlocked() => Poll::Working,
+            phase => {
+                let next = next_step(upgrade, &command).unwrap_or_default();
+                Poll::Waiting(stalled(ctx, named, "upgrade", phase.text(), &next))
+            }
+        })
+    };
+    let goes_on = format!("the agents go on when the DCS is back; follow them with: {command}");
+    let upgrade = match first.phase.is_active() {
+        true => Follower::new(PHASE_TIMEOUT).with_outage_hint(goes_on).until(ctx, named, check).await?,
+        false => first.clone(),
+    };
     ctx.if_interrupted = None;
     let what = match upgrade.phase {
         Aborted if upgrade.plan.options.check_only => "The check has failed, and nothing was changed".to_owned(),
