@@ -44,11 +44,14 @@ enum Part {
 impl Citus {
     pub fn start(inputs: Inputs) -> Self {
         let member = Arc::new(LocalMember::new(inputs));
-        tokio::spawn(member.clone().maintain_database());
+        let runner = &member.inputs.runner;
+        runner.spawn("citus-database", member.clone(), |member| Box::pin(member.maintain_database()));
         let part = if member.inputs.config.group == COORDINATOR {
             let (events, inbox) = mpsc::channel(EVENT_CAPACITY);
             let (publisher, formation) = watch::channel(Formation::default());
-            tokio::spawn(coordinate(member.clone(), inbox, publisher));
+            runner.spawn("citus-coordinator", (member.clone(), inbox, publisher), |(member, inbox, formation)| {
+                Box::pin(coordinate(member, inbox, formation))
+            });
             Part::Coordinator { events, formation }
         } else {
             Part::Worker(Worker::start(member.clone()))
@@ -103,13 +106,15 @@ impl Citus {
     }
 }
 
-/// Nothing is kept from one time as the primary to the next.
+/// Nothing is kept from one time as the primary to the next, nor after a panic.
 async fn coordinate(
-    member: Arc<LocalMember>,
-    mut inbox: mpsc::Receiver<Received>,
-    formation: watch::Sender<Formation>,
+    member: &Arc<LocalMember>,
+    inbox: &mut mpsc::Receiver<Received>,
+    formation: &watch::Sender<Formation>,
 ) {
     loop {
+        formation.send_replace(Formation::default());
+        [Topic::Groups, Topic::Metadata].into_iter().for_each(|topic| member.status.set(topic, None));
         tokio::select! {
             biased;
             () = member.until_primary() => {}
@@ -122,10 +127,8 @@ async fn coordinate(
         tokio::select! {
             biased;
             () = member.until_not_primary() => {}
-            () = observer::run(&member, &mut inbox, &formation) => {}
-            () = registrar::run(&member, &formation) => {}
+            () = observer::run(member, inbox, formation) => {}
+            () = registrar::run(member, formation) => {}
         }
-        formation.send_replace(Formation::default());
-        [Topic::Groups, Topic::Metadata].into_iter().for_each(|topic| member.status.set(topic, None));
     }
 }

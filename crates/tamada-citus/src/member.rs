@@ -9,6 +9,7 @@ use tamada_dcs::{Dcs, DcsError};
 use tamada_model::citus::{CitusConfig, Group};
 use tamada_model::{DcsScope, DcsTimeouts, MemberName, Report, Role, State};
 use tamada_postgres::Postgres;
+use tamada_process::runner::Runner;
 use tokio::sync::watch;
 
 use crate::status::{Status, Topic};
@@ -26,6 +27,7 @@ pub struct Inputs {
     pub open_dcs: OpenDcs,
     pub configuration: watch::Receiver<Arc<Layers>>,
     pub reports: watch::Receiver<Arc<Report>>,
+    pub runner: Runner,
 }
 
 pub struct LocalMember {
@@ -78,7 +80,7 @@ impl LocalMember {
     }
 
     /// A new cluster gets the database at its bootstrap. This covers adopted and restored data.
-    pub async fn maintain_database(self: Arc<Self>) {
+    pub async fn maintain_database(&self) {
         loop {
             self.until_primary().await;
             let prepare = async {

@@ -55,7 +55,8 @@ impl Worker {
     pub fn start(member: Arc<LocalMember>) -> Self {
         let stop_ended = watch::Sender::new(Some(Mono::default()));
         let shared = Arc::new(Shared { member, stop_ended, dcs: Default::default(), coordinator: Default::default() });
-        tokio::spawn(shared.clone().announce_between_stops());
+        let runner = &shared.member.inputs.runner;
+        runner.spawn("citus-worker", shared.clone(), |shared| Box::pin(shared.announce_between_stops()));
         Self(shared)
     }
 
@@ -73,7 +74,7 @@ impl Worker {
 }
 
 impl Shared {
-    async fn announce_between_stops(self: Arc<Self>) {
+    async fn announce_between_stops(&self) {
         let mut stops = self.stop_ended.subscribe();
         loop {
             let ended = *stops.borrow_and_update();

@@ -26,7 +26,7 @@ const OWNER_TIMEOUT: Duration = Duration::from_secs(1);
 /// section, never marks it.
 const PRIMARY_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(crate) async fn run(shared: Arc<Shared>) -> Infallible {
+pub(crate) async fn run(shared: &Shared) {
     let is_configured = |layers: &Arc<Layers>| layers.checked.pgbouncer.is_some();
     loop {
         until(shared.inputs.configuration.clone(), is_configured).await;
@@ -36,11 +36,11 @@ pub(crate) async fn run(shared: Arc<Shared>) -> Infallible {
         };
         tokio::select! {
             () = removed => {
-                abandon_unlisted(&shared);
+                abandon_unlisted(shared);
                 shared.record.send_replace(None);
             }
-            never = follow_key(&shared) => match never {},
-            never = handle_records(&shared) => match never {},
+            never = follow_key(shared) => match never {},
+            never = handle_records(shared) => match never {},
         }
     }
 }

@@ -29,6 +29,7 @@ use tamada_config::{Layers, PgBouncerConfig};
 use tamada_dcs::Dcs;
 use tamada_model::{MemberName, Report};
 use tamada_pg_client::pooler::Server;
+use tamada_process::runner::Runner;
 use tokio::sync::watch;
 
 pub use console::ConsoleError;
@@ -49,6 +50,7 @@ pub struct Inputs {
     pub reports: watch::Receiver<Arc<Report>>,
     /// Whether this host has the primary's virtual IP addresses; `true` if there are none.
     pub has_addresses: watch::Receiver<bool>,
+    pub runner: Runner,
 }
 
 /// One member's handle on the configured PgBouncers.
@@ -70,8 +72,9 @@ impl PgBouncers {
         let (record, own) = (watch::Sender::new(None), watch::Sender::new(OwnPause::None));
         let shared =
             Arc::new(Shared { inputs, record, own, lookups: watch::Sender::default(), status: Mutex::default() });
-        tokio::spawn(lookup::run(shared.clone()));
-        tokio::spawn(converge::run(shared.clone()));
+        let runner = &shared.inputs.runner;
+        runner.spawn("pooler-lookup", shared.clone(), |shared| Box::pin(lookup::run(shared)));
+        runner.spawn("pgbouncer-resume", shared.clone(), |shared| Box::pin(converge::run(shared)));
         Self(shared)
     }
 

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::future::pending;
-use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_config::Layers;
@@ -42,13 +41,13 @@ fn primary(report: &Report) -> Option<Wall> {
 }
 
 /// Starts over after each promotion, restore or upgrade, because the data may then be older than the registrations.
-pub(crate) async fn run(shared: Arc<Shared>) -> Infallible {
+pub(crate) async fn run(shared: &Shared) {
     let inputs = &shared.inputs;
     loop {
         let (server, passwords) = (primary(&inputs.reports.borrow()), wanted(&inputs.configuration.borrow()));
         let maintained = async {
             if let (Some(_), Some(passwords)) = (server, &passwords) {
-                maintain(&shared, passwords).await;
+                maintain(shared, passwords).await;
             }
             shared.lookups.send_replace(Lookups::default());
             pending::<Infallible>().await

@@ -1,7 +1,7 @@
 //! Processes and threads on this host: runs a program or a file operation so that the wait for it ends, and reads what
 //! other processes do from `/proc`.
 //!
-//! [`allocator`], [`pid_1`] and [`systemd`] set up this process as a daemon.
+//! [`allocator`], [`pid_1`] and [`systemd`] set up this process as a daemon, and [`runner`] supervises its lasting tasks.
 
 pub mod activity;
 pub mod allocator;
@@ -13,6 +13,7 @@ pub mod group;
 pub mod installed;
 pub mod pasteable;
 pub mod pid_1;
+pub mod runner;
 mod secrets;
 pub mod shell;
 pub mod shell_words;

@@ -14,18 +14,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_api::client::Client;
-use tamada_config::Layers;
-use tamada_dcs::{AuxiliaryKey, Dcs, WriteResult};
+use tamada_dcs::{AuxiliaryKey, WriteResult};
 use tamada_model::{AgentId, Cluster, KeyVersion, Mono, Report, Role, State, Versioned, WalPoint, Wall};
 use tamada_net::clock;
-use tamada_postgres::Postgres;
+use tamada_process::runner::AbortOnDrop;
 use tamada_wire::backup_tasks::{BackupTasks, Task};
-use tokio::sync::watch;
-use tokio::task::JoinSet;
-use tokio::time::sleep;
 
 use crate::Context;
+use crate::service::{Input, Next, Round, Service, WriteProblem};
 use attempt::Attempt;
 use check::Checker;
 
@@ -35,19 +31,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
 const WRITE_RETRY: Duration = Duration::from_secs(1);
 
-#[derive(Clone)]
-struct Inputs {
-    postgres: Postgres,
-    client: Client,
+struct Scheduler {
+    context: Context,
     checker: Arc<Checker>,
-    layers: watch::Receiver<Arc<Layers>>,
-    reports: watch::Receiver<Arc<Report>>,
-    shutdown: watch::Receiver<bool>,
-}
-
-struct Runner {
-    inputs: Inputs,
-    dcs: Arc<dyn Dcs>,
     agent: AgentId,
     /// The key as last read or written.
     stored: Option<Versioned<String>>,
@@ -56,28 +42,26 @@ struct Runner {
     known: BackupTasks,
     /// The DCS has an older value than `known`, or none.
     is_lost: bool,
-    has_warned: bool,
+    write_problem: WriteProblem,
     attempts: BTreeMap<Task, Attempt>,
     /// The periodic check of the repositories, and the end of the last failed verification.
-    checks: Option<(JoinSet<()>, Option<Wall>)>,
+    checks: Option<(AbortOnDrop, Option<Wall>)>,
 }
 
 pub fn start(context: &Context, agent: AgentId) {
     stanza::start(context);
-    let Context { dcs, postgres, client, layers, reports, shutdown } = context.clone();
-    let runner = Runner {
-        inputs: Inputs { checker: Checker::new(postgres.clone()), postgres, client, layers, reports, shutdown },
-        dcs,
+    context.spawn(Scheduler {
+        context: context.clone(),
+        checker: Checker::new(context.postgres.clone()),
         agent,
         stored: None,
         written_at: Mono::default(),
         known: BackupTasks::default(),
         is_lost: false,
-        has_warned: false,
+        write_problem: WriteProblem::default(),
         attempts: BTreeMap::new(),
         checks: None,
-    };
-    tokio::spawn(runner.run());
+    });
 }
 
 /// A probe that times out under the load of a backup changes neither the state nor the role.
@@ -92,23 +76,34 @@ fn minimal_wal(report: &Report) -> Option<WalPoint> {
     is_minimal.then_some(WalPoint { timeline: control.checkpoint_timeline?, lsn: control.checkpoint })
 }
 
-impl Runner {
-    async fn run(mut self) {
-        loop {
-            let report = self.inputs.reports.borrow_and_update().clone();
-            minimal_wal(&report).into_iter().for_each(|point| self.inputs.checker.note_minimal_wal(point));
-            if let Some(cluster) = report.cluster.as_ref().filter(|_| report.is_fresh(clock::now().mono)) {
-                self.round(&report, cluster).await;
-            }
-            tokio::select! {
-                changed = self.inputs.reports.changed() => if changed.is_err() { return },
-                () = self.inputs.checker.has_news.notified() => {}
-                () = sleep(POLL_INTERVAL), if !self.attempts.is_empty() => {}
-            }
+impl Service for Scheduler {
+    const NAME: &'static str = "backups";
+
+    async fn round(&mut self, Input { report, .. }: &Input) -> Round {
+        minimal_wal(report).into_iter().for_each(|point| self.checker.note_minimal_wal(point));
+        let is_stored = match report.cluster.as_ref().filter(|_| report.is_fresh(clock::now().mono)) {
+            Some(cluster) => self.converge(report, cluster).await,
+            None => true,
+        };
+        Round {
+            problems: self.write_problem.list(),
+            next: if self.attempts.is_empty() { Next::OnNews } else { Next::Within(POLL_INTERVAL) },
+            pause: if is_stored { Duration::ZERO } else { WRITE_RETRY },
         }
     }
 
-    async fn round(&mut self, report: &Report, cluster: &Arc<Cluster>) {
+    /// Everything stays. A round changes a copy of the key, and replaces `known` whole. Without its attempts, the
+    /// scheduler would start a second backup for a claim of this agent.
+    fn recover(&mut self) {}
+
+    fn woken(&self) -> impl Future<Output = ()> + Send {
+        self.checker.has_news.notified()
+    }
+}
+
+impl Scheduler {
+    /// Returns `false` if the key has to change, and was not written.
+    async fn converge(&mut self, report: &Report, cluster: &Arc<Cluster>) -> bool {
         if report.cluster_seen_at > Some(self.written_at) && cluster.backups != self.stored {
             let read = BackupTasks::of(cluster);
             (self.stored, self.is_lost) = (cluster.backups.clone(), read.generation < self.known.generation);
@@ -119,7 +114,7 @@ impl Runner {
         self.start_or_stop_checks(report, cluster);
         let has_backups = self.known.history.is_some() || cluster.members.values().any(|member| member.supports_pitr);
         if !has_backups && self.attempts.is_empty() {
-            return;
+            return true;
         }
         let mut wanted = self.known.clone();
         match self.is_lost {
@@ -129,29 +124,30 @@ impl Runner {
         }
         if wanted != self.known {
             let value = wanted.next_value();
-            let Some(version) = self.write(value.clone()).await else { return sleep(WRITE_RETRY).await };
+            let Some(version) = self.write(value.clone()).await else { return false };
             (self.stored, self.written_at) = (Some(Versioned { version, value }), clock::now().mono);
             (self.known, self.is_lost) = (wanted, false);
         }
+        self.write_problem.clear();
         self.follow_claims(cluster);
+        true
     }
 
     fn start_or_stop_checks(&mut self, report: &Report, cluster: &Cluster) {
-        let has_stanza = self.inputs.layers.borrow().checked.postgres.pgbackrest.is_some();
+        let has_stanza = self.context.layers.borrow().checked.postgres.pgbackrest.is_some();
         if !has_stanza || self.known.is_stanza_withheld() || !rules::may_run(Task::Incr, cluster, is_primary(report)) {
             self.checks = None;
             return;
         }
-        let (checker, failed_at) =
-            (&self.inputs.checker, self.known[Task::Verify].failure().map(|(it, _)| it.ended_at));
-        let (_, seen) = self.checks.get_or_insert_with(|| (checker.start(), failed_at));
+        let (checker, failed_at) = (&self.checker, self.known[Task::Verify].failure().map(|(it, _)| it.ended_at));
+        let (_, seen) = self.checks.get_or_insert_with(|| (checker.start(&self.context.runner), failed_at));
         if std::mem::replace(seen, failed_at) != failed_at {
             checker.check_soon();
         }
     }
 
     fn update(&mut self, tasks: &mut BackupTasks, report: &Report, cluster: &Cluster) {
-        let (now, layers) = (clock::now(), self.inputs.layers.borrow().clone());
+        let (now, layers) = (clock::now(), self.context.layers());
         for (task, attempt) in &mut self.attempts {
             let Some(claim) = tasks[*task].running.as_mut().filter(|claim| attempt.serves(claim)) else { continue };
             if let Some(end) = attempt.end() {
@@ -160,7 +156,7 @@ impl Runner {
                 attempt.show_progress(claim);
             }
         }
-        if *self.inputs.shutdown.borrow() {
+        if *self.context.shutdown.borrow() {
             return;
         }
         let schedule = &layers.checked.backup_schedule;
@@ -168,7 +164,7 @@ impl Runner {
             let takes_backups = config.managed.is_some() || schedule.keys().any(|name| *name != Task::Verify.name());
             takes_backups.then(|| config.repository_name())
         });
-        let needs_backup = self.checks.is_some() && self.inputs.checker.publish(tasks, cluster.system_id());
+        let needs_backup = self.checks.is_some() && self.checker.publish(tasks, cluster.system_id());
         let facts = rules::Facts {
             cluster,
             name: &report.name,
@@ -184,20 +180,11 @@ impl Runner {
     }
 
     async fn write(&mut self, value: String) -> Option<KeyVersion> {
-        let timeout = self.inputs.layers.borrow().checked.settings.retry_timeout;
+        let timeout = self.context.layers.borrow().checked.settings.retry_timeout;
         let version = self.stored.as_ref().map(|key| &key.version);
-        match self.dcs.set_auxiliary(AuxiliaryKey::Backups, value, version, timeout).await {
-            WriteResult::Done(version) => {
-                self.has_warned = false;
-                return Some(version);
-            }
-            WriteResult::Failed(error) if !self.has_warned => {
-                tracing::warn!("could not write the backups key: {error}");
-                self.has_warned = true;
-            }
-            WriteResult::Failed(_) | WriteResult::Conflict | WriteResult::Indeterminate(_) => {}
-        }
-        None
+        let result = self.context.dcs.set_auxiliary(AuxiliaryKey::Backups, value, version, timeout).await;
+        self.write_problem.update("backups", &result);
+        if let WriteResult::Done(version) = result { Some(version) } else { None }
     }
 
     /// Cancels what is no longer claimed or requested. Once that has ended, starts what is.
@@ -215,7 +202,9 @@ impl Runner {
         for task in Task::ALL.into_iter().filter(|_| !is_cancelling) {
             if let Some(claim) = tasks[task].running.as_ref().filter(|it| AgentId::parse(&it.agent) == Some(self.agent))
             {
-                self.attempts.entry(task).or_insert_with(|| Attempt::start(&self.inputs, cluster, tasks, task, claim));
+                self.attempts
+                    .entry(task)
+                    .or_insert_with(|| Attempt::start(&self.context, &self.checker, cluster, tasks, task, claim));
             }
         }
     }

@@ -31,7 +31,7 @@ pub async fn foreign_data(
 
 /// `None` without a `citus` section.
 pub fn start(context: &Context, embedded: Option<&EmbeddedNode>) -> Option<Citus> {
-    let Context { postgres, client, layers, reports, .. } = context.clone();
+    let Context { postgres, client, layers, reports, runner, .. } = context.clone();
     let checked = &context.layers().checked;
     let config = checked.postgres.citus.clone()?;
     let opener = Opener::new(&checked.dcs, embedded);
@@ -42,6 +42,7 @@ pub fn start(context: &Context, embedded: Option<&EmbeddedNode>) -> Option<Citus
         open_dcs: Box::new(move |scope| opener.open(scope)),
         configuration: layers,
         reports,
+        runner,
     }))
 }
 

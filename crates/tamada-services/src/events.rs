@@ -19,28 +19,18 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use serde_json::{Value, json};
-use tamada_api::client::Client;
 use tamada_api::server::EventsRequest;
-use tamada_config::Layers;
-use tamada_model::{MemberName, Report};
+use tamada_model::MemberName;
 use tamada_net::clock;
-use tamada_postgres::Postgres;
 use tamada_wire::events::{Channel, Event, EventList, EventsDocument, Kind, TestResult, word};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use crate::Context;
 use crate::dcs::EmbeddedNode;
+use crate::service::{self, Next, Round, Service};
 use detect::{Detector, Input, Inspected};
 use exchange::Peers;
-
-struct Inputs {
-    layers: watch::Receiver<Arc<Layers>>,
-    reports: watch::Receiver<Arc<Report>>,
-    postgres: Postgres,
-    client: Client,
-    embedded_store: Option<tamada_raft::Client>,
-}
 
 #[derive(Clone)]
 pub struct Events {
@@ -49,7 +39,8 @@ pub struct Events {
 }
 
 struct Shared {
-    inputs: Inputs,
+    context: Context,
+    embedded_store: Option<tamada_raft::Client>,
     name: MemberName,
     scope: String,
     list: watch::Sender<Arc<EventList>>,
@@ -63,11 +54,10 @@ struct Shared {
 
 impl Events {
     pub fn start(context: &Context, node: Option<&EmbeddedNode>) -> std::io::Result<Self> {
-        let Context { layers, reports, postgres, client, .. } = context.clone();
-        let inputs = Inputs { layers, reports, postgres, client, embedded_store: node.map(EmbeddedNode::client) };
-        let report = inputs.reports.borrow().clone();
+        let report = context.report();
         let shared = Arc::new(Shared {
-            inputs,
+            context: context.clone(),
+            embedded_store: node.map(EmbeddedNode::client),
             name: report.name.clone(),
             scope: report.scope.clone(),
             list: Default::default(),
@@ -82,17 +72,9 @@ impl Events {
             .thread_stack_size(256 * 1024)
             .build()?;
         let (events, agent) = (Self { shared: shared.clone(), thread: runtime.handle().clone() }, Handle::current());
-        runtime.spawn(async move {
-            file::load(&shared).await;
-            agent.spawn(watch_reports(shared.clone()));
-            tokio::spawn(deliver::follow_configuration(shared.clone()));
-            tokio::spawn(deliver::run(shared.clone(), Channel::Webhook));
-            tokio::spawn(deliver::run(shared.clone(), Channel::Command));
-            tokio::spawn(exchange::run(shared.clone()));
-            tokio::spawn(slots::run(shared.clone()));
-            tokio::spawn(inspect::host(shared.clone()));
-            tokio::spawn(inspect::cluster(shared));
-        });
+        let entered = runtime.enter();
+        context.runner.spawn_once("events", start_services(shared, agent));
+        drop(entered);
         let thread = std::thread::Builder::new().name("events".into());
         thread.spawn(move || runtime.block_on(std::future::pending::<()>()))?;
         Ok(events)
@@ -114,16 +96,12 @@ impl Events {
 }
 
 impl Shared {
-    fn report(&self) -> Arc<Report> {
-        self.inputs.reports.borrow().clone()
-    }
-
-    fn layers(&self) -> Arc<Layers> {
-        self.inputs.layers.borrow().clone()
+    fn new_detector(&self) -> Detector {
+        Detector::new(self.leader.borrow().clone())
     }
 
     fn configured_channels(&self) -> BTreeSet<Channel> {
-        let notify = &self.layers().checked.notify;
+        let notify = &self.context.layers().checked.notify;
         let all = [Channel::Webhook, Channel::Command].into_iter();
         all.filter(|channel| send::destination(notify, *channel).is_some()).collect()
     }
@@ -144,15 +122,35 @@ fn replace<T: PartialEq>(value: &mut T, new: impl FnOnce(&T) -> T) -> bool {
     std::mem::replace(value, new) != *value
 }
 
-async fn watch_reports(shared: Arc<Shared>) {
-    let mut reports = shared.inputs.reports.clone();
-    let mut detector = Detector::new(shared.leader.borrow().clone());
-    loop {
-        let report = reports.borrow_and_update().clone();
-        shared.peers.send_if_modified(|peers| peers.update(&report));
-        let (list, rank) = (shared.list.borrow().clone(), shared.peers.borrow().rank(&report));
-        let events =
-            detector.step(&Input { report: &report, list: &list, rank, now: clock::now() }, &shared.inspected.borrow());
+/// Runs on the thread `events`. No service starts before the file has been read, or has had its time.
+async fn start_services(shared: Arc<Shared>, agent: Handle) {
+    file::load(&shared).await;
+    let Context { runner, .. } = &shared.context;
+    runner.spawn("event-channels", shared.clone(), |shared| Box::pin(deliver::follow_configuration(shared)));
+    runner.spawn("event-webhook", shared.clone(), |shared| Box::pin(deliver::run(shared, Channel::Webhook)));
+    runner.spawn("event-command", shared.clone(), |shared| Box::pin(deliver::run(shared, Channel::Command)));
+    runner.spawn("event-exchange", shared.clone(), |shared| Box::pin(exchange::run(shared)));
+    runner.spawn("host-inspection", shared.clone(), |shared| Box::pin(inspect::host(shared)));
+    runner.spawn("cluster-inspection", shared.clone(), |shared| Box::pin(inspect::cluster(shared)));
+    shared.context.spawn(slots::Gaps::new(shared.clone()));
+    let _on_the_agents_thread = agent.enter();
+    shared.context.spawn(Recorder { detector: shared.new_detector(), shared: shared.clone() });
+}
+
+/// Records what the detector finds in the reports.
+struct Recorder {
+    shared: Arc<Shared>,
+    detector: Detector,
+}
+
+impl Service for Recorder {
+    const NAME: &'static str = "event-detection";
+
+    async fn round(&mut self, service::Input { report, .. }: &service::Input) -> Round {
+        let Self { shared, detector } = self;
+        shared.peers.send_if_modified(|peers| peers.update(report));
+        let (list, rank) = (shared.list.borrow().clone(), shared.peers.borrow().rank(report));
+        let events = detector.step(&Input { report, list: &list, rank, now: clock::now() }, &shared.inspected.borrow());
         for event in &events {
             tracing::info!("recorded the event {}", event.id);
         }
@@ -161,14 +159,17 @@ async fn watch_reports(shared: Arc<Shared>) {
         }
         shared.leader.send_if_modified(|leader| replace(leader, |_| detector.leader().cloned()));
         let wait = if detector.is_waiting() { Duration::from_secs(1) } else { report.ttl };
-        if let Ok(Err(_)) = tokio::time::timeout(wait, reports.changed()).await {
-            return;
-        }
+        Round { next: Next::Within(wait), ..Round::default() }
+    }
+
+    /// As after a restart of the agent, the list keeps a new detector from repeating an event.
+    fn recover(&mut self) {
+        self.detector = self.shared.new_detector();
     }
 }
 
 async fn test(shared: Arc<Shared>) -> Vec<TestResult> {
-    let input = Input { report: &shared.report(), list: &EventList::default(), rank: None, now: clock::now() };
+    let input = Input { report: &shared.context.report(), list: &EventList::default(), rank: None, now: clock::now() };
     let (shared, name) = (&*shared, shared.name.as_str());
     let send = |channel| {
         let event = input.event(Kind::Test, Some(name), format!("test of notify.{} on {name}", word(channel)));

@@ -2,6 +2,8 @@
 //!
 //! A service follows the agent's reports and its configuration, and is given what it needs in a [`Context`]. The HA
 //! cycle's executor may call a service, but no service knows the executor.
+//!
+//! One [`Runner`] supervises every lasting task: as a [`Service`] if it works in rounds, and otherwise by its `spawn`.
 
 pub mod backups;
 pub mod citus;
@@ -19,7 +21,9 @@ pub mod roster;
 pub mod router;
 pub mod router_reads;
 pub mod secrets;
+pub mod service;
 pub mod silence;
+pub mod slots;
 pub mod slow_comparison;
 pub mod staleness;
 pub mod vip;
@@ -31,7 +35,10 @@ use tamada_config::Layers;
 use tamada_dcs::Dcs;
 use tamada_model::Report;
 use tamada_postgres::Postgres;
+use tamada_process::runner::Runner;
 use tokio::sync::watch;
+
+use service::Service;
 
 /// What the agent shares with its services.
 #[derive(Clone)]
@@ -44,9 +51,14 @@ pub struct Context {
     pub reports: watch::Receiver<Arc<Report>>,
     /// Whether shutdown has been requested.
     pub shutdown: watch::Receiver<bool>,
+    pub runner: Runner,
 }
 
 impl Context {
+    pub fn spawn(&self, service: impl Service) {
+        service::spawn(service, &self.runner, self.reports.clone(), self.layers.clone());
+    }
+
     pub fn layers(&self) -> Arc<Layers> {
         self.layers.borrow().clone()
     }

@@ -7,8 +7,11 @@ use tamada_model::{Report, Timeline};
 use tamada_postgres::{Postgres, ProbeOptions};
 use tokio::sync::{mpsc, oneshot, watch};
 
+use crate::Context;
+
 /// A server that has not responded within this time is reported as unreachable.
 pub const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+const MAX_WAITING: usize = 64;
 
 /// A request for a new probe of PostgreSQL. `done` is signalled when the report contains the result.
 pub struct ProbeRequest {
@@ -20,15 +23,18 @@ pub struct ProbeRequest {
 
 /// Probes PostgreSQL when another member needs its current WAL position, and publishes the result in the report.
 /// Requests that arrive during a probe share the next one.
-pub async fn probe_on_demand(
-    postgres: Postgres,
-    mut requests: mpsc::Receiver<ProbeRequest>,
-    reports: watch::Sender<Arc<Report>>,
-) {
+pub fn start(context: &Context, reports: watch::Sender<Arc<Report>>) -> mpsc::Sender<ProbeRequest> {
+    let (requests, inbox) = mpsc::channel(MAX_WAITING);
+    let state = (context.postgres.clone(), inbox, reports);
+    context.runner.spawn("probes", state, |(postgres, inbox, reports)| Box::pin(serve(postgres, inbox, reports)));
+    requests
+}
+
+async fn serve(postgres: &Postgres, requests: &mut mpsc::Receiver<ProbeRequest>, reports: &watch::Sender<Arc<Report>>) {
     let mut waiting = Vec::new();
-    while requests.recv_many(&mut waiting, 64).await > 0 {
+    while requests.recv_many(&mut waiting, MAX_WAITING).await > 0 {
         let leader_timeline = waiting.iter().map(|request| request.leader_timeline).min().flatten();
-        probe_into_report(&postgres, &reports, leader_timeline).await;
+        probe_into_report(postgres, reports, leader_timeline).await;
         for request in waiting.drain(..) {
             // The requester may have timed out.
             let _ = request.done.send(());

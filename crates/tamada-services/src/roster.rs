@@ -6,38 +6,53 @@ pub mod witness;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_config::Layers;
 use tamada_dcs::{AuxiliaryKey, Dcs, WriteResult};
-use tamada_model::{Cluster, DcsConfig, Roster};
+use tamada_model::{Cluster, DcsConfig, Mono, Roster};
 use tamada_net::clock;
 use tamada_wire::keys::roster_json;
-use tokio::sync::watch;
+
+use crate::Context;
+use crate::service::{Input, Round, Service, WriteProblem};
+use rules::KnownRoster;
 
 /// A write wakes every agent, so two agents that disagree would otherwise write without a pause.
 const WRITE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Starts the task that writes the key. Send it each cluster that was read; a failed write is repeated after the next.
-pub fn maintain(dcs: Arc<dyn Dcs>, layers: watch::Receiver<Arc<Layers>>) -> watch::Sender<Arc<Cluster>> {
-    let (sender, mut clusters) = watch::channel(Arc::<Cluster>::default());
-    tokio::spawn(async move {
-        let (mut known, mut has_warned) = (rules::KnownRoster::default(), false);
-        while clusters.changed().await.is_ok() {
-            let (cluster, layers) = (clusters.borrow_and_update().clone(), layers.borrow().clone());
-            let (checked, settings) = (&layers.checked, &layers.checked.settings);
-            let pod_ttl = matches!(checked.dcs, DcsConfig::Kubernetes(_)).then_some(settings.member_slots_ttl);
-            let Some(roster) = known.update(&cluster, &checked.me.name, pod_ttl, clock::now().wall) else { continue };
-            match write(&*dcs, &cluster, roster, settings.retry_timeout).await {
-                WriteResult::Done(_) => has_warned = false,
-                WriteResult::Failed(error) if !has_warned => {
-                    tracing::warn!("could not write the roster key: {error}");
-                    has_warned = true;
-                }
-                WriteResult::Failed(_) | WriteResult::Conflict | WriteResult::Indeterminate(_) => {}
-            }
-            tokio::time::sleep(WRITE_INTERVAL).await;
-        }
-    });
-    sender
+struct Keeper {
+    dcs: Arc<dyn Dcs>,
+    known: KnownRoster,
+    /// The read of the DCS that the last round used.
+    read_at: Option<Mono>,
+    write_problem: WriteProblem,
+}
+
+pub fn start(context: &Context) {
+    let (known, write_problem) = Default::default();
+    context.spawn(Keeper { dcs: context.dcs.clone(), known, read_at: None, write_problem });
+}
+
+impl Service for Keeper {
+    const NAME: &'static str = "roster";
+
+    /// A failed write is repeated after the next read.
+    fn has_news(&mut self, Input { report, .. }: &Input) -> bool {
+        std::mem::replace(&mut self.read_at, report.cluster_seen_at) != report.cluster_seen_at
+    }
+
+    async fn round(&mut self, Input { report, layers, .. }: &Input) -> Round {
+        let Some(cluster) = &report.cluster else { return Round::default() };
+        let (checked, settings) = (&layers.checked, &layers.checked.settings);
+        let pod_ttl = matches!(checked.dcs, DcsConfig::Kubernetes(_)).then_some(settings.member_slots_ttl);
+        let Some(roster) = self.known.update(cluster, &checked.me.name, pod_ttl, clock::now().wall) else {
+            self.write_problem.clear();
+            return Round::default();
+        };
+        self.write_problem.update("roster", &write(&*self.dcs, cluster, roster, settings.retry_timeout).await);
+        Round { problems: self.write_problem.list(), pause: WRITE_INTERVAL, ..Round::default() }
+    }
+
+    /// The known roster is only replaced whole. It stays, because it may have removals that the key has lost.
+    fn recover(&mut self) {}
 }
 
 /// Replaces the roster of `cluster`, unless it has changed since.

@@ -23,31 +23,10 @@ const RESTART_INTERVAL: Duration = Duration::from_secs(1);
 pub struct MemberRouter(watch::Receiver<Option<Result<Monitor, String>>>);
 
 impl MemberRouter {
-    /// Starts, changes and stops the router as the configuration is reloaded, and restarts it if it has ended.
     pub fn start(context: &Context) -> Self {
-        let (mut layers, scope, client) =
-            (context.layers.clone(), context.report().scope.clone(), context.client.clone());
         let (published, current) = watch::channel(None);
-        tokio::spawn(async move {
-            let mut router = None;
-            loop {
-                let latest = layers.borrow_and_update().clone();
-                router = converge(router, &latest.checked, &scope, &client);
-                let state = router.as_ref().map(|router| router.as_ref().map(Router::monitor).map_err(String::clone));
-                published.send_replace(state.clone());
-                let failed = async {
-                    match state {
-                        Some(Ok(mut monitor)) => monitor.ended().await,
-                        Some(Err(_)) => {}
-                        None => std::future::pending().await,
-                    }
-                    tokio::time::sleep(RESTART_INTERVAL).await;
-                };
-                tokio::select! {
-                    changed = layers.changed() => if changed.is_err() { return },
-                    () = failed => router = router.filter(Result::is_err),
-                }
-            }
+        context.runner.spawn("router", (context.clone(), published), |(context, published)| {
+            Box::pin(keep_running(context, published))
         });
         Self(current)
     }
@@ -74,6 +53,30 @@ impl MemberRouter {
                 failure.map(|message| Problem { code: "router-failed".to_owned(), message, hint: hint.to_owned() });
             std::future::ready(Vec::from_iter(problem)).boxed()
         })
+    }
+}
+
+/// Starts, changes and stops the router as the configuration is reloaded, and restarts it if it has ended.
+async fn keep_running(context: &Context, published: &watch::Sender<Option<Result<Monitor, String>>>) {
+    let (mut layers, scope) = (context.layers.clone(), context.report().scope.clone());
+    let mut router = None;
+    loop {
+        let latest = layers.borrow_and_update().clone();
+        router = converge(router, &latest.checked, &scope, &context.client);
+        let state = router.as_ref().map(|router| router.as_ref().map(Router::monitor).map_err(String::clone));
+        published.send_replace(state.clone());
+        let failed = async {
+            match state {
+                Some(Ok(mut monitor)) => monitor.ended().await,
+                Some(Err(_)) => {}
+                None => std::future::pending().await,
+            }
+            tokio::time::sleep(RESTART_INTERVAL).await;
+        };
+        tokio::select! {
+            changed = layers.changed() => if changed.is_err() { return },
+            () = failed => router = router.filter(Result::is_err),
+        }
     }
 }
 

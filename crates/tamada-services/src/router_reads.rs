@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_api::server::TOPOLOGY_TIMEOUT;
-use tamada_config::Layers;
 use tamada_dcs::Dcs;
 use tamada_model::{Cluster, DcsScope, MemberName, Report};
 use tamada_net::silence::{Host, HostWatch, Liveness};
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot};
 
+use crate::Context;
 use crate::dcs::Opener;
 
 /// More than the REST server has connections.
@@ -29,30 +29,10 @@ pub struct RouterReads(mpsc::Sender<Waiter>);
 
 impl RouterReads {
     /// The client is opened for the first request.
-    pub fn start(opener: Opener, layers: watch::Receiver<Arc<Layers>>, reports: watch::Receiver<Arc<Report>>) -> Self {
-        let (requests, mut inbox) = mpsc::channel::<Waiter>(MAX_WAITING);
-        let scope = DcsScope { name: MemberName::new(""), ..layers.borrow().checked.dcs_scope.clone() };
-        tokio::spawn(async move {
-            let (mut dcs, mut waiting) = (None, Vec::new());
-            while inbox.recv_many(&mut waiting, MAX_WAITING).await > 0 {
-                dcs = dcs.or_else(|| opener.open(scope.clone()).ok());
-                let Some(dcs) = &dcs else {
-                    waiting.clear();
-                    continue;
-                };
-                dcs.reconfigure(&layers.borrow().checked.dcs.clone().without_service());
-                let report = reports.borrow().clone();
-                let cluster = tokio::select! {
-                    cluster = dcs.read(TOPOLOGY_TIMEOUT) => cluster.ok().map(Arc::new),
-                    never = leave_silent_leader(&**dcs, &report) => match never {},
-                };
-                for waiter in waiting.drain(..) {
-                    // The request may have timed out.
-                    let _ = cluster.clone().map(|cluster| waiter.send(cluster));
-                }
-                tokio::time::sleep(MIN_INTERVAL).await;
-            }
-        });
+    pub fn start(context: &Context, opener: Opener) -> Self {
+        let (requests, inbox) = mpsc::channel(MAX_WAITING);
+        let state = (context.clone(), opener, inbox);
+        context.runner.spawn("router-reads", state, |(context, opener, inbox)| Box::pin(serve(context, opener, inbox)));
         Self(requests)
     }
 
@@ -61,6 +41,29 @@ impl RouterReads {
         let (waiter, cluster) = oneshot::channel();
         self.0.try_send(waiter).ok()?;
         cluster.await.ok()
+    }
+}
+
+async fn serve(context: &Context, opener: &Opener, inbox: &mut mpsc::Receiver<Waiter>) {
+    let scope = DcsScope { name: MemberName::new(""), ..context.layers().checked.dcs_scope.clone() };
+    let (mut dcs, mut waiting) = (None, Vec::new());
+    while inbox.recv_many(&mut waiting, MAX_WAITING).await > 0 {
+        dcs = dcs.or_else(|| opener.open(scope.clone()).ok());
+        let Some(dcs) = &dcs else {
+            waiting.clear();
+            continue;
+        };
+        dcs.reconfigure(&context.layers().checked.dcs.clone().without_service());
+        let report = context.report();
+        let cluster = tokio::select! {
+            cluster = dcs.read(TOPOLOGY_TIMEOUT) => cluster.ok().map(Arc::new),
+            never = leave_silent_leader(&**dcs, &report) => match never {},
+        };
+        for waiter in waiting.drain(..) {
+            // The request may have timed out.
+            let _ = cluster.clone().map(|cluster| waiter.send(cluster));
+        }
+        tokio::time::sleep(MIN_INTERVAL).await;
     }
 }
 

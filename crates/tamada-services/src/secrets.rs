@@ -3,29 +3,28 @@
 //! A round saves this member's copy, sets the roles' passwords on the primary, restores what the DCS has lost, and
 //! advances a change of the REST API's password. A round runs when its inputs change, and is repeated until it succeeds.
 
+mod view;
+
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use tamada_api::client::Client;
 use tamada_api::client::secrets::NoStatus;
-use tamada_config::Layers;
-use tamada_config::secrets::{Entry, Keys, Name, SealError, Sealed, Secrets, copy};
+use tamada_config::secrets::{Entry, Keys, Name, SealError, Sealed, copy};
 use tamada_dcs::{AuxiliaryKey, Dcs, WriteResult};
-use tamada_model::{Cluster, MemberName, Report, UpgradePhase, Wall};
-use tamada_net::clock;
-use tamada_net::clock::Deadline;
+use tamada_model::MemberName;
 use tamada_postgres::{PgError, Postgres};
 use tamada_process::disk::{DiskError, ThreadLimit};
 use tamada_wire::diagnostics::SecretsStatus;
 use tokio::sync::watch;
 
 use crate::Context;
+use crate::service::{Input, Next, Round, Service};
+use view::{Server, View};
 
-const FIRST_RETRY: Duration = Duration::from_millis(50);
-const LAST_RETRY: Duration = Duration::from_secs(5);
-/// The first rounds usually wait for other members, so a problem is reported only once the delay has grown to this.
-const REPORT_FROM: Duration = Duration::from_millis(1600);
+/// The first rounds usually wait for other members, so a problem is reported only after these, which take about 1.5 s.
+const QUIET_RETRIES: u32 = 5;
 const DISK_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, thiserror::Error)]
@@ -48,108 +47,52 @@ enum Pending {
     MemberBehind(MemberName),
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Server {
-    /// A primary with the leader lock. After a promotion, its roles may have older passwords. After a restore, they
-    /// get the stored verifiers once they have been set.
-    Leading {
-        started: Wall,
-    },
-    Standby,
-    /// Stopped for the rollback of an upgrade, so its data misses whatever happens to the roles meanwhile.
-    Reserve,
-    Other,
-}
-
-/// The inputs of a round.
-struct View {
-    layers: Arc<Layers>,
-    cluster: Arc<Cluster>,
-    server: Server,
-    failsafe_mode: bool,
-}
-
-impl View {
-    fn is_same(&self, other: &View) -> bool {
-        Arc::ptr_eq(&self.layers, &other.layers)
-            && self.cluster.secrets == other.cluster.secrets
-            && self.server == other.server
-    }
-
-    fn secrets(&self) -> &Secrets {
-        self.layers.local.secrets()
-    }
-
-    fn keys(&self) -> &Keys {
-        &self.layers.checked.secrets_keys
-    }
-}
-
-pub struct SecretsKeeper {
+struct Keeper {
     dcs: Arc<dyn Dcs>,
     postgres: Postgres,
     client: Client,
-    layers: watch::Receiver<Arc<Layers>>,
-    reports: watch::Receiver<Arc<Report>>,
+    view: Option<View>,
+    status: watch::Sender<SecretsStatus>,
 }
 
-impl SecretsKeeper {
-    pub fn start(context: &Context) -> watch::Receiver<SecretsStatus> {
-        let (status, published) = watch::channel(key_status(&context.layers().checked.secrets_keys));
-        let Context { dcs, postgres, client, layers, reports, .. } = context.clone();
-        tokio::spawn(Self { dcs, postgres, client, layers, reports }.run(status));
-        published
+pub fn start(context: &Context) -> watch::Receiver<SecretsStatus> {
+    let (status, published) = watch::channel(key_status(&context.layers().checked.secrets_keys));
+    let Context { dcs, postgres, client, .. } = context.clone();
+    context.spawn(Keeper { dcs, postgres, client, view: None, status });
+    published
+}
+
+impl Service for Keeper {
+    const NAME: &'static str = "secrets";
+    const WAKES_ON_RELOAD: bool = true;
+
+    fn has_news(&mut self, input: &Input) -> bool {
+        let last = std::mem::replace(&mut self.view, View::of(input, &self.postgres));
+        self.view.as_ref().is_some_and(|view| last.is_none_or(|last| !last.is_same(view)))
     }
 
-    async fn run(mut self, status: watch::Sender<SecretsStatus>) {
-        let (mut last, mut retry, mut delay) = (None::<View>, None::<Deadline>, FIRST_RETRY);
-        let mut logged = Vec::new();
-        loop {
-            let due = retry.take_if(|retry| retry.has_passed()).is_some();
-            if let Some(view) = self.view() {
-                let is_new = last.as_ref().is_none_or(|last| !last.is_same(&view));
-                if is_new || due {
-                    delay = if is_new { FIRST_RETRY } else { LAST_RETRY.min(delay * 2) };
-                    let pending = self.round(&view, &status).await;
-                    retry = (!pending.is_empty()).then(|| Deadline::after(delay));
-                    let lasting = pending.iter().filter(|_| delay >= REPORT_FROM).map(Pending::to_string).collect();
-                    status.send_modify(|status| status.pending = lasting);
-                    log_new_problems(&view, &status.borrow().pending, &mut logged);
-                    last = Some(view);
-                }
-            }
-            let changed = async {
-                tokio::select! {
-                    changed = self.layers.changed() => changed,
-                    changed = self.reports.changed() => changed,
-                }
-            };
-            let changed = match retry {
-                Some(retry) => retry.limit(changed).await,
-                None => Some(changed.await),
-            };
-            if matches!(changed, Some(Err(_))) {
-                return;
-            }
+    async fn round(&mut self, input: &Input) -> Round {
+        let Some(view) = &self.view else { return Round::default() };
+        let pending = self.converge(view).await;
+        let lasting: Vec<_> =
+            pending.iter().filter(|_| input.retries >= QUIET_RETRIES).map(Pending::to_string).collect();
+        let problems = undecryptable(view).into_iter().chain(lasting.clone());
+        self.status.send_modify(|status| status.pending = lasting);
+        Round {
+            problems: problems.map(|problem| format!("this member {problem}")).collect(),
+            next: if pending.is_empty() { Next::OnNews } else { Next::Retry },
+            ..Round::default()
         }
     }
 
-    fn view(&mut self) -> Option<View> {
-        let (layers, report) = (self.layers.borrow_and_update().clone(), self.reports.borrow_and_update().clone());
-        let upgrade = report.cluster.as_ref().and_then(|cluster| cluster.upgrade.as_ref()).map(|key| &key.value);
-        let reserve = upgrade.filter(|it| it.held_reserve().is_some() || it.phase == UpgradePhase::RollingBack);
-        let server = match report.postgres.as_ref().and_then(|facts| facts.probe.live()) {
-            Some(live) if !live.is_primary() => Server::Standby,
-            Some(live) if report.is_locked(clock::now().mono) && !self.postgres.has_restored_roles() => {
-                Server::Leading { started: live.postmaster_start_time }
-            }
-            None if reserve.is_some_and(|it| it.reserve.as_ref() == Some(&report.name)) => Server::Reserve,
-            Some(_) | None => Server::Other,
-        };
-        Some(View { layers, cluster: report.cluster.clone()?, server, failsafe_mode: report.failsafe_mode })
+    /// A round depends on no earlier one.
+    fn recover(&mut self) {
+        self.view = None;
     }
+}
 
-    async fn round(&self, view: &View, status: &watch::Sender<SecretsStatus>) -> Vec<Pending> {
+impl Keeper {
+    async fn converge(&self, view: &View) -> Vec<Pending> {
         let saved = save_copy(view).await;
         let mut pending = self.update_postgres(view).await;
         let in_use = view.secrets().entries().filter(|(name, entry)| {
@@ -159,7 +102,7 @@ impl SecretsKeeper {
             })
         });
         let revisions = in_use.map(|(name, entry)| (name.text().to_owned(), entry.revision())).collect();
-        status.send_modify(|status| {
+        self.status.send_modify(|status| {
             status.key_ids = key_status(view.keys()).key_ids;
             status.revisions = revisions;
             status.is_primary = matches!(view.server, Server::Leading { .. });
@@ -260,7 +203,7 @@ async fn save_copy(view: &View) -> Result<(), Pending> {
     }
 }
 
-fn log_new_problems(view: &View, pending: &[String], logged: &mut Vec<String>) {
+fn undecryptable(view: &View) -> Vec<String> {
     let sealed = Sealed::of(&view.cluster);
     let unreadable = Name::ALL.into_iter().filter(|name| sealed.has_other_key(*name, view.keys())).map(|name| {
         let state = if view.keys().id(name).is_some() { "is not the cluster's" } else { "is not set" };
@@ -271,9 +214,5 @@ fn log_new_problems(view: &View, pending: &[String], logged: &mut Vec<String>) {
             name.key_setting()
         )
     });
-    let problems: Vec<_> = unreadable.chain(pending.iter().cloned()).collect();
-    for problem in problems.iter().filter(|problem| !logged.contains(problem)) {
-        tracing::warn!("this member {problem}");
-    }
-    *logged = problems;
+    unreadable.collect()
 }

@@ -6,18 +6,23 @@ use std::sync::Arc;
 use tamada_dcs::Dcs;
 use tamada_model::{MemberName, WatchedHost};
 use tamada_net::silence::{Host, HostWatch, Liveness};
+use tamada_process::runner::Runner;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
 pub type SilentMembers = watch::Receiver<BTreeSet<MemberName>>;
 
-#[derive(Default)]
 pub struct WatchedHosts {
+    runner: Runner,
     tasks: BTreeMap<MemberName, (WatchedHost, AbortHandle)>,
     silent: watch::Sender<BTreeSet<MemberName>>,
 }
 
 impl WatchedHosts {
+    pub fn new(runner: Runner) -> Self {
+        Self { runner, tasks: BTreeMap::new(), silent: watch::Sender::default() }
+    }
+
     pub fn silent(&self) -> SilentMembers {
         self.silent.subscribe()
     }
@@ -29,15 +34,21 @@ impl WatchedHosts {
         }
         for host in hosts {
             self.tasks.entry(host.name.clone()).or_insert_with(|| {
-                (host.clone(), tokio::spawn(follow(host, dcs.clone(), self.silent.clone())).abort_handle())
+                let state = (host.clone(), dcs.clone(), self.silent.clone());
+                let task = self
+                    .runner
+                    .spawn("host-watch", state, |(host, dcs, silent)| Box::pin(follow(host, &**dcs, silent)));
+                (host, task.abort_handle())
             });
         }
     }
 }
 
-async fn follow(host: WatchedHost, dcs: Arc<dyn Dcs>, silent: watch::Sender<BTreeSet<MemberName>>) {
+async fn follow(host: &WatchedHost, dcs: &dyn Dcs, silent: &watch::Sender<BTreeSet<MemberName>>) {
+    // After a restart, nothing would withdraw the former run's verdict.
+    silent.send_if_modified(|silent| silent.remove(&host.name));
     let (name, mut watch) = (&host.name, HostWatch::default());
-    watch.set(Host::of_member(&host));
+    watch.set(Host::of_member(host));
     loop {
         let symptom = match watch.changed().await {
             Liveness::Alive => {

@@ -12,12 +12,14 @@ use serde_json::Value;
 use tamada_api::client::Client;
 use tamada_model::{Lsn, Member, Mono, Report};
 use tamada_net::clock::mono;
+use tamada_postgres::Postgres;
 use tamada_router::{ReplicaWal, STALE_AFTER, WalHistory};
 use tamada_wire::rest::StatusView;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
+use crate::service::{Input, Next, Round, Service};
 use crate::{Context, probe};
 
 /// The pause between two rounds of requests, and the timeout of each request.
@@ -40,34 +42,45 @@ enum Peer {
     Silent,
 }
 
+struct Checker {
+    postgres: Postgres,
+    client: Client,
+    reports: watch::Sender<Arc<Report>>,
+    published: watch::Sender<Option<&'static str>>,
+    evidence: Evidence,
+}
+
 pub fn start(context: &Context, reports: watch::Sender<Arc<Report>>) -> Staleness {
     let (postgres, client) = (context.postgres.clone(), context.client.clone());
     let (published, staleness) = watch::channel(None);
-    tokio::spawn(async move {
-        let (mut updates, mut evidence) = (reports.subscribe(), Evidence::default());
-        loop {
-            let (report, began) = (updates.borrow_and_update().clone(), mono());
-            if !needs_peers(&report, began, evidence.is_behind) {
-                evidence = Evidence::default();
-                publish(&published, None);
-                match updates.changed().await {
-                    Ok(()) => continue,
-                    Err(_) => return,
-                }
-            }
-            let members = report.cluster.iter().flat_map(|cluster| &cluster.members);
-            let others = members.filter(|(name, _)| **name != report.name);
-            let peers = join_all(others.map(|(_, member)| ask(&client, member))).await;
-            // This member's position is read last, so that the time between the two never looks like lag.
-            let asked_at = mono();
-            let leader_timeline = report.cluster.as_ref().and_then(|cluster| cluster.leader_member()?.timeline);
-            probe::probe_into_report(&postgres, &reports, leader_timeline).await;
-            let own = own_wal(&reports.borrow(), asked_at);
-            publish(&published, own.and_then(|own| evidence.add(&peers, own, asked_at)));
-            sleep(INTERVAL).await;
-        }
-    });
+    context.spawn(Checker { postgres, client, reports, published, evidence: Evidence::default() });
     staleness
+}
+
+impl Service for Checker {
+    const NAME: &'static str = "staleness";
+
+    async fn round(&mut self, Input { report, .. }: &Input) -> Round {
+        if !needs_peers(report, mono(), self.evidence.is_behind) {
+            self.evidence = Evidence::default();
+            publish(&self.published, None);
+            return Round::default();
+        }
+        let members = report.cluster.iter().flat_map(|cluster| &cluster.members);
+        let others = members.filter(|(name, _)| **name != report.name);
+        let peers = join_all(others.map(|(_, member)| ask(&self.client, member))).await;
+        // This member's position is read last, so that the time between the two never looks like lag.
+        let asked_at = mono();
+        let leader_timeline = report.cluster.as_ref().and_then(|cluster| cluster.leader_member()?.timeline);
+        probe::probe_into_report(&self.postgres, &self.reports, leader_timeline).await;
+        let own = own_wal(&self.reports.borrow(), asked_at);
+        publish(&self.published, own.and_then(|own| self.evidence.add(&peers, own, asked_at)));
+        Round { next: Next::Within(INTERVAL), pause: INTERVAL, ..Round::default() }
+    }
+
+    fn recover(&mut self) {
+        self.evidence = Evidence::default();
+    }
 }
 
 fn publish(published: &watch::Sender<Option<&'static str>>, stale: Option<&'static str>) {

@@ -23,18 +23,17 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::OptionFuture;
-use tamada_api::client::Client;
-use tamada_config::{CheckedConfig, VipAddress, VipConfig, VipRole};
+use tamada_config::{VipAddress, VipConfig, VipRole};
 use tamada_core::Agent;
 use tamada_fence::capabilities;
 use tamada_fence::guard::AddressDeadlines;
 use tamada_model::{DcsConfig, DcsScope};
 use tamada_net::clock;
-use tamada_postgres::Postgres;
 use tamada_vip::{Capability, Desired, Keeper, VipError, VirtualIp};
 use tamada_wire::rest::StatusView;
 use tokio::sync::watch;
 
+use crate::Context;
 use crate::dcs::Opener;
 use addresses::Addresses;
 use clients::{Clients, Tracked};
@@ -51,8 +50,7 @@ pub struct Vips {
     addresses: watch::Sender<Option<Addresses>>,
     clients: Option<Clients>,
     tracked: watch::Sender<BTreeMap<IpAddr, Tracked>>,
-    client: Client,
-    postgres: Postgres,
+    context: Context,
     guard: AddressDeadlines,
     opener: Opener,
     /// As last reloaded.
@@ -63,20 +61,14 @@ pub struct Vips {
 }
 
 impl Vips {
-    pub fn new(
-        checked: &CheckedConfig,
-        postgres: Postgres,
-        guard: AddressDeadlines,
-        opener: Opener,
-        client: Client,
-    ) -> Self {
+    pub fn new(context: &Context, guard: AddressDeadlines, opener: Opener) -> Self {
+        let checked = &context.layers().checked;
         let mut vips = Self {
             config: watch::Sender::default(),
             addresses: watch::Sender::default(),
             clients: None,
             tracked: watch::Sender::default(),
-            client,
-            postgres,
+            context: context.clone(),
             guard,
             opener,
             dcs: Arc::new(checked.dcs.clone().without_service()),
@@ -121,13 +113,13 @@ impl Vips {
     /// A failure is logged, and the next reload tries again.
     fn track_clients(&mut self, keeper: &Keeper, config: &VipConfig) {
         if self.clients.is_none() {
-            self.clients = Clients::start(keeper.clone(), self.client.clone())
+            self.clients = Clients::start(keeper.clone(), self.context.client.clone())
                 .inspect_err(|error| tracing::error!("could not start listing the clients of virtual IPs: {error}"))
                 .ok();
         }
         let Some(clients) = &mut self.clients else { return };
         let ips: Vec<IpAddr> = config.addresses.iter().map(|address| address.vip.ip()).collect();
-        self.tracked.send_replace(clients.configure(&ips));
+        self.tracked.send_replace(clients.configure(&self.context.runner, &ips));
     }
 
     /// Passes a reloaded token to the clients of the replicas' locks. [`update`](Self::update) must follow.
@@ -138,7 +130,7 @@ impl Vips {
     /// A failure is logged, and the next reload tries again.
     fn start(&self) {
         withhold_capabilities();
-        if self.postgres.postmaster_pid().is_some_and(capabilities::are_held_by) {
+        if self.context.postgres.postmaster_pid().is_some_and(capabilities::are_held_by) {
             tracing::warn!(
                 "PostgreSQL was started before the vip section was added, and keeps CAP_NET_ADMIN and CAP_NET_RAW until \
                  it is restarted"
@@ -148,7 +140,9 @@ impl Vips {
             tracing::error!("virtual IPs cannot be managed: {}", VipError::MissingCapability(*missing));
         }
         match Keeper::start() {
-            Ok(keeper) => drop(self.addresses.send_replace(Some(Addresses::start(keeper, self.guard.clone())))),
+            Ok(keeper) => {
+                self.addresses.send_replace(Some(Addresses::start(&self.context.runner, keeper, self.guard.clone())));
+            }
             Err(error) => tracing::error!("could not start managing virtual IPs: {error}"),
         }
     }
@@ -185,7 +179,8 @@ impl Vips {
             match self.contenders.get(&vip.ip()) {
                 Some(contender) => contender.update(candidacy),
                 None => {
-                    let contender = Contender::start(candidacy, addresses.clone(), &self.opener, &self.scope);
+                    let contender =
+                        Contender::start(&self.context.runner, candidacy, addresses.clone(), &self.opener, &self.scope);
                     self.contenders.insert(vip.ip(), contender);
                 }
             }

@@ -23,6 +23,7 @@ use tamada_model::{Cluster, LogConfig, Mono, Report, RestApiConfig};
 use tamada_net::clock;
 use tamada_pgbouncer::PgBouncers;
 use tamada_postgres::Postgres;
+use tamada_process::runner::Runner;
 use tamada_process::systemd;
 use tamada_services::backups::beside::Beside;
 use tamada_services::dcs::{EmbeddedNode, OpenDcs, Opener};
@@ -31,17 +32,17 @@ use tamada_services::events::Events;
 use tamada_services::metrics::AgentMetrics;
 use tamada_services::router::MemberRouter;
 use tamada_services::router_reads::RouterReads;
-use tamada_services::secrets::SecretsKeeper;
+use tamada_services::silence::WatchedHosts;
 use tamada_services::vip::{self, Vips};
-use tamada_services::{Context, backups, citus, manifest_source, pgbouncer, probe, roster, staleness};
+use tamada_services::{Context, backups, citus, manifest_source, pgbouncer, probe, roster, secrets, slots, staleness};
 use tokio::sync::{mpsc, watch};
 
 use crate::agent_handle::{ChannelHandle, PendingRequest};
 use crate::configuration::Configuration;
 use crate::dcs_wait::{DcsWait, Joined};
 use crate::drive::Driver;
-use crate::execute;
 use crate::execute::Executor;
+use crate::gather;
 use crate::runtime::{self, FatalError};
 use crate::signals::Signals;
 use crate::unsupervised::{self, StartupExit};
@@ -170,13 +171,13 @@ fn assemble(
     let first_report = agent.report(clock::now());
     let (executor, context) = start_executor(&configuration, &dcs, &cluster, name, postgres, events, first_report)?;
     let handle = start_services(&configuration, &context, &executor, dcs.embedded.as_ref(), requests)?;
-    serve_rest(listener, restapi_config, handle)?;
+    serve_rest(&context.runner, listener, restapi_config, handle)?;
     systemd::notify_ready();
     backups::start(&context, executor.claim.agent());
     let restores = backups::restore::start(&executor.postgres, configuration.layers());
-    let roster = roster::maintain(executor.dcs.clone(), configuration.layers());
+    roster::start(&context);
     let (events, requests) = (event_inbox, request_inbox);
-    let driver = Driver { agent, executor, events, requests, restores, configuration, restapi, roster, log };
+    let driver = Driver { agent, executor, events, requests, restores, configuration, restapi, log };
     Ok((driver, dcs.embedded))
 }
 
@@ -198,24 +199,29 @@ fn start_executor(
         layers: configuration.layers(),
         reports: reports.subscribe(),
         shutdown: shutdown.subscribe(),
+        runner: Runner::default(),
     };
-    let (slots, plans) = watch::channel(None);
-    tokio::spawn(execute::maintain_logical_slots(postgres.clone(), plans.clone(), events.clone()));
-    tokio::spawn(execute::maintain_slots(postgres.clone(), plans, events.clone()));
+    let slots = slots::start(&context, &events);
+    gather::watch_processes(&context, reports.clone(), &events);
     let checked = configuration.checked();
-    let mut guard =
-        GuardController::new(postgres.clone(), &checked.postgres, obsolete_before(cluster, checked), events.clone());
+    let mut guard = GuardController::new(
+        postgres.clone(),
+        &checked.postgres,
+        obsolete_before(cluster, checked),
+        events.clone(),
+        context.runner.clone(),
+    );
     guard.set_mode(checked.settings.guard);
     let watchdog = Watchdog::start(events.clone(), &checked.watchdog, &checked.settings).map_err(FatalError::new)?;
-    let (client, opener) = (context.client.clone(), Opener::new(&checked.dcs, embedded.as_ref()));
-    let vips = Vips::new(checked, postgres.clone(), guard.addresses(), opener, client.clone());
+    let vips = Vips::new(&context, guard.addresses(), Opener::new(&checked.dcs, embedded.as_ref()));
     let pgbouncers = PgBouncers::start(tamada_pgbouncer::Inputs {
         name: checked.me.name.clone(),
         dcs: store.clone(),
         postgres: Arc::new(postgres.clone()),
         configuration: configuration.layers(),
         reports: reports.subscribe(),
-        has_addresses: vips.status().has_primary_addresses(),
+        has_addresses: vips.status().has_primary_addresses(&context.runner),
+        runner: context.runner.clone(),
     });
     let citus = citus::start(&context, embedded.as_ref());
     let staleness = staleness::start(&context, reports.clone());
@@ -227,8 +233,8 @@ fn start_executor(
         postgres,
         recovery_changes: Default::default(),
         slow_comparisons: Default::default(),
-        watched: Default::default(),
-        client,
+        watched: WatchedHosts::new(context.runner.clone()),
+        client: context.client.clone(),
         citus,
         events,
         panicked: Default::default(),
@@ -262,8 +268,6 @@ fn start_services(
 ) -> Result<ChannelHandle, FatalError> {
     let (checked, latest) = (configuration.checked(), executor.reports.subscribe());
     let (client, pgbouncers) = (executor.client.clone(), executor.pgbouncers.clone());
-    let (probes, probe_inbox) = mpsc::channel(CHANNEL_CAPACITY);
-    tokio::spawn(probe::probe_on_demand(executor.postgres.clone(), probe_inbox, executor.reports.clone()));
     executor
         .postgres
         .upgrade()
@@ -276,7 +280,7 @@ fn start_services(
     let diagnostics = Arc::new(Collector::new(
         context,
         configuration.rejected_reload(),
-        SecretsKeeper::start(context),
+        secrets::start(context),
         events.list(),
         problems,
         pgbouncers.clone(),
@@ -287,16 +291,16 @@ fn start_services(
     let (postgres, metrics) = (executor.postgres.clone(), metrics.into());
     Ok(ChannelHandle {
         dashboard: Dashboard::new(configuration.layers(), latest.clone(), events.list()),
-        router_reads: RouterReads::start(Opener::new(&checked.dcs, embedded), configuration.layers(), latest.clone()),
+        router_reads: RouterReads::start(context, Opener::new(&checked.dcs, embedded)),
         staleness: executor.staleness.clone(),
-        beside: Beside::start(postgres.clone()),
+        beside: Beside::start(context),
         citus: executor.citus.clone(),
         agent_metrics: executor.metrics.clone(),
         embedded_store: embedded.map(EmbeddedNode::client),
         events,
         reports: latest,
         requests,
-        probes,
+        probes: probe::start(context, executor.reports.clone()),
         diagnostics,
         client,
         postgres,
@@ -316,16 +320,20 @@ fn obsolete_before(cluster: &Cluster, checked: &CheckedConfig) -> Mono {
 
 /// The REST API gets its own thread and runtime, so that a flood of health checks cannot delay the lease renewal.
 fn serve_rest(
+    runner: &Runner,
     listener: Listener,
     config: watch::Receiver<Arc<RestApiConfig>>,
     handle: ChannelHandle,
 ) -> Result<(), FatalError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(FatalError::new)?;
+    let entered = runtime.enter();
+    let served = runner.spawn_once("rest-api", server::serve_on(listener, config, handle));
+    drop(entered);
     std::thread::Builder::new()
         .name("rest".into())
         // In an unoptimized build, the trial logins of `doctor` need more than 512 kB. Unused pages cost no memory.
         .stack_size(2 * 1024 * 1024)
-        .spawn(move || runtime.block_on(server::serve_on(listener, config, handle)))
+        .spawn(move || runtime.block_on(served))
         .map_err(FatalError::new)?;
     Ok(())
 }

@@ -30,8 +30,6 @@ pub struct Driver {
     pub restores: mpsc::Receiver<Handover>,
     pub configuration: Configuration,
     pub restapi: watch::Sender<Arc<RestApiConfig>>,
-    /// For the task that keeps the roster.
-    pub roster: watch::Sender<Arc<Cluster>>,
     pub log: log::Handle,
 }
 
@@ -51,8 +49,6 @@ impl Driver {
         let mut dcs_changed = self.executor.dcs.changed();
         let mut silent = self.executor.watched.silent();
         let mut next_request: RequestId = 1;
-        self.watch_postmaster();
-        self.watch_synchronous_standbys();
         loop {
             let wake = self.agent.next_wake(clock::now());
             let wakeup = tokio::select! {
@@ -168,7 +164,6 @@ impl Driver {
     /// Applies the dynamic configuration of a cluster that was just read, before the core decides anything.
     fn update_from_cluster(&mut self, cluster: &Arc<Cluster>, postgres: &PostgresFacts) -> Option<Exit> {
         self.executor.cluster = cluster.clone();
-        self.roster.send_replace(cluster.clone());
         self.executor.postgres.record_members(cluster, self.configuration.checked().settings.ttl);
         self.executor.duplicates.update(cluster);
         self.executor.metrics.cluster_read(cluster, &self.executor.name);
@@ -302,36 +297,6 @@ impl Driver {
                 None
             }
         }
-    }
-
-    /// Starts an HA cycle as soon as the postmaster exits, even if this agent did not start it.
-    fn watch_postmaster(&self) {
-        let (postgres, events) = (self.executor.postgres.clone(), self.executor.events.clone());
-        let reports = self.executor.reports.clone();
-        tokio::spawn(async move {
-            loop {
-                postgres.postmaster_exit().await;
-                // Health checks must not wait for the next HA cycle, which may be waiting for the DCS.
-                reports
-                    .send_modify(|report| Arc::make_mut(report).postmaster_exited(postgres.state(), clock::now().mono));
-                if events.send(Event::Wake).await.is_err() {
-                    return;
-                }
-            }
-        });
-    }
-
-    /// Starts an HA cycle as soon as a synchronous standby disconnects, because commits may be blocked on it.
-    fn watch_synchronous_standbys(&self) {
-        let (postgres, events) = (self.executor.postgres.clone(), self.executor.events.clone());
-        tokio::spawn(async move {
-            loop {
-                postgres.sync_sender_exit().await;
-                if events.send(Event::Wake).await.is_err() {
-                    return;
-                }
-            }
-        });
     }
 
     async fn publish_final_state(&mut self) {

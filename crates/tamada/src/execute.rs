@@ -20,7 +20,7 @@ use tamada_model::{
 };
 use tamada_net::clock;
 use tamada_pgbouncer::PgBouncers;
-use tamada_postgres::{Callback, CancelToken, JobHandle, JobProgress, PgError, Postgres};
+use tamada_postgres::{Callback, CancelToken, JobHandle, JobProgress, Postgres};
 use tamada_process::systemd;
 use tamada_services::metrics::{AgentMetrics, DcsOperation};
 use tamada_services::planned_stop::{self, Pauses, PlannedStop};
@@ -359,44 +359,6 @@ impl Drop for PanicNotifier {
         if std::thread::panicking() {
             self.0.notify_one();
         }
-    }
-}
-
-type Plans = watch::Receiver<Option<Arc<SlotPlan>>>;
-
-/// Applies the latest slot plan, one round at a time. This runs outside the HA cycle, so that a slow server does not
-/// delay it. The latest plan is never dropped, because a standby may already be waiting for its slot.
-pub async fn maintain_slots(postgres: Postgres, mut plans: Plans, events: mpsc::Sender<Event>) {
-    while let Some(plan) = next_plan(&mut plans).await {
-        end_slot_round(postgres.sync_slots(&plan).await, &events).await;
-    }
-}
-
-/// The same for logical slots. They take long, so they have their own task and do not delay physical slots.
-pub async fn maintain_logical_slots(postgres: Postgres, mut plans: Plans, events: mpsc::Sender<Event>) {
-    while let Some(plan) = next_plan(&mut plans).await {
-        end_slot_round(postgres.sync_logical_slots(&plan).await, &events).await;
-    }
-}
-
-/// `None` if the agent is exiting.
-async fn next_plan(plans: &mut Plans) -> Option<Arc<SlotPlan>> {
-    plans.changed().await.ok()?;
-    plans.borrow_and_update().clone()
-}
-
-/// A new slot starts an HA cycle, so that the leader publishes it without waiting for `loop_wait`.
-async fn end_slot_round(created: Result<bool, PgError>, events: &mpsc::Sender<Event>) {
-    match created {
-        // The receiver is gone only when the process is about to end.
-        Ok(true) => drop(events.send(Event::Wake).await),
-        Ok(false) => {}
-        // The local server or the leader is stopping or starting, which is logged elsewhere. The next plan follows
-        // soon.
-        Err(error @ (PgError::Unreachable { .. } | PgError::Rejecting { .. })) => {
-            tracing::debug!("replication slots are not updated in this HA cycle: {}", error.with_causes());
-        }
-        Err(error) => tracing::error!("Exception when changing replication slots: {}", error.with_causes()),
     }
 }
 

@@ -16,12 +16,13 @@ use tamada_model::{
 use tamada_net::clock;
 use tamada_net::clock::Deadline;
 use tamada_postgres::{Postgres, ProbeOptions};
+use tamada_services::Context;
 use tamada_services::metrics::{AgentMetrics, DcsOperation};
 use tamada_services::probe::PROBE_TIMEOUT;
 use tamada_services::silence::{self, SilentMembers};
 use tamada_services::slow_comparison::Checks;
 use tamada_wire::backup_tasks::BackupTasks;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 
 use crate::detach::await_or_detach;
 
@@ -105,6 +106,31 @@ fn announce_new_primary(report: &mut Arc<Report>, facts: &Arc<PostgresFacts>) ->
         Arc::make_mut(report).update_postgres(facts.clone());
     }
     is_new
+}
+
+/// Starts an HA cycle as soon as the postmaster exits, even if this agent did not start it, or a synchronous standby
+/// disconnects, because commits may be blocked on it.
+pub fn watch_processes(context: &Context, reports: watch::Sender<Arc<Report>>, events: &mpsc::Sender<Event>) {
+    let Context { postgres, runner, .. } = context;
+    runner.spawn("postmaster-watch", (postgres.clone(), reports, events.clone()), |(postgres, reports, events)| {
+        Box::pin(async move {
+            loop {
+                postgres.postmaster_exit().await;
+                // Health checks must not wait for the next HA cycle, which may be waiting for the DCS.
+                reports
+                    .send_modify(|report| Arc::make_mut(report).postmaster_exited(postgres.state(), clock::now().mono));
+                let Ok(()) = events.send(Event::Wake).await else { return };
+            }
+        })
+    });
+    runner.spawn("standby-watch", (postgres.clone(), events.clone()), |(postgres, events)| {
+        Box::pin(async move {
+            loop {
+                postgres.sync_sender_exit().await;
+                let Ok(()) = events.send(Event::Wake).await else { return };
+            }
+        })
+    });
 }
 
 /// `leader_timeout` limits what only a leader gathers, because it does not renew its lease meanwhile.

@@ -7,6 +7,7 @@ use std::process::ExitCode;
 use tamada_config::{Environment, LocalConfig, VoterSettings, check_for_voter, format_errors};
 use tamada_core::Exit;
 use tamada_log as log;
+use tamada_process::runner::Runner;
 use tamada_process::systemd;
 use tamada_raft::VoterFailure;
 use tamada_services::dcs::EmbeddedNode;
@@ -53,7 +54,7 @@ async fn vote(mut config_files: VoterConfig, log: log::Handle) -> Result<Exit, V
     tracing::info!("started the embedded store's node {}", config_files.checked.voter.self_addr);
     systemd::notify_ready();
     let settings = tokio::sync::watch::Sender::new(config_files.checked.clone());
-    tamada_services::events::witness::start(node.client(), settings.subscribe());
+    tamada_services::events::witness::start(&Runner::default(), node.client(), settings.subscribe());
     let data_dir = config_files.checked.voter.data_dir.clone();
     let mut removed = std::pin::pin!(tamada_services::roster::witness::removed(node.client(), &data_dir));
     loop {

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use tamada_core::{Arm, Event, GuardState, HeldLease};
 use tamada_model::{GuardMode, Mono, PostgresConfig};
 use tamada_postgres::Postgres;
+use tamada_process::runner::Runner;
 use tokio::sync::{mpsc, watch};
 use tokio::task::AbortHandle;
 
@@ -34,6 +35,7 @@ pub struct GuardController {
     /// The name from `postgresql.bin_name.postgres`; empty if it is not set.
     program: OsString,
     events: mpsc::Sender<Event>,
+    runner: Runner,
     mode: GuardMode,
     /// The core's last command. Until the first one, the previous agent's deadline is in force.
     last_arm: Option<Arm>,
@@ -66,6 +68,7 @@ impl GuardController {
         config: &PostgresConfig,
         obsolete_before: Mono,
         events: mpsc::Sender<Event>,
+        runner: Runner,
     ) -> Self {
         let program = config.bin_names.get("postgres").cloned().unwrap_or_default().into();
         let data_dir = config.data_dir.clone();
@@ -75,6 +78,7 @@ impl GuardController {
             obsolete_before,
             program,
             events,
+            runner,
             mode: GuardMode::Off,
             last_arm: None,
             session: None,
@@ -217,7 +221,10 @@ impl Session {
         let writer = CommandWriter { shm, me: Process::current(), channel };
         // A starting guard must find a command, which also identifies its agent.
         writer.send(action, source);
-        let task = tokio::spawn(async { tokio::join!(track, supervisor.run()) });
+        // The guard goes on fencing without this task, because the commands reach it through the shared memory.
+        let task = controller.runner.spawn_once("guard", async {
+            tokio::join!(track, supervisor.run());
+        });
         Ok(Self { writer, task: task.abort_handle() })
     }
 }

@@ -15,8 +15,10 @@ use tamada_wire::events::one_line;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
+use super::check::Checker;
 use super::rules::{self, End};
-use super::{Inputs, POLL_INTERVAL, is_primary};
+use super::{POLL_INTERVAL, is_primary};
+use crate::Context;
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 const RELOAD_SECONDS: f64 = 30.0;
@@ -29,7 +31,8 @@ pub struct Attempt {
 }
 
 struct Work {
-    inputs: Inputs,
+    context: Context,
+    checker: Arc<Checker>,
     cluster: Arc<Cluster>,
     task: Task,
     claim: Claim,
@@ -43,14 +46,16 @@ struct Work {
 
 impl Attempt {
     pub(super) fn start(
-        inputs: &Inputs,
+        context: &Context,
+        checker: &Arc<Checker>,
         cluster: &Arc<Cluster>,
         tasks: &BackupTasks,
         task: Task,
         claim: &Claim,
     ) -> Self {
         let work = Arc::new(Work {
-            inputs: inputs.clone(),
+            context: context.clone(),
+            checker: checker.clone(),
             cluster: cluster.clone(),
             task,
             claim: claim.clone(),
@@ -62,11 +67,11 @@ impl Attempt {
             verification: Default::default(),
         });
         let ((ended, end), own) = (watch::channel(None), work.clone());
-        tokio::spawn(async move {
+        context.runner.spawn_once("backup-task", async move {
             tokio::select! {
                 biased;
                 never = own.cancel_when_not_allowed() => match never {},
-                end = own.run() => ended.send_replace(Some(end)),
+                end = own.run() => drop(ended.send_replace(Some(end))),
             }
         });
         Self { work, end }
@@ -93,12 +98,12 @@ impl Attempt {
 }
 
 impl Work {
-    /// This does not wait for the runner, which may be waiting for the DCS just when the lease ends.
+    /// This does not wait for the scheduler, which may be waiting for the DCS just when the lease ends.
     async fn cancel_when_not_allowed(&self) -> Infallible {
         loop {
-            let report = self.inputs.reports.borrow().clone();
+            let report = self.context.report();
             let cluster = report.cluster.as_ref().unwrap_or(&self.cluster);
-            if !rules::may_run(self.task, cluster, is_primary(&report)) || *self.inputs.shutdown.borrow() {
+            if !rules::may_run(self.task, cluster, is_primary(&report)) || *self.context.shutdown.borrow() {
                 self.cancel.cancel();
             }
             sleep(POLL_INTERVAL).await;
@@ -109,7 +114,7 @@ impl Work {
         let (Some(request), noun) = (&self.request, self.task.noun()) else { return End::Interrupted };
         let noun = if request.stanza_only { "preparation of the stanza" } else { noun };
         // pgBackRest's stop file is there before the key says so, and a moment longer.
-        if self.inputs.postgres.pgbackrest().withhold_stanza(None).await.unwrap_or(false) {
+        if self.context.postgres.pgbackrest().withhold_stanza(None).await.unwrap_or(false) {
             return End::Postponed { seconds: 1 };
         }
         tracing::info!("starting the {noun}");
@@ -132,7 +137,7 @@ impl Work {
             tracing::info!("the expiry waits for the restore of a copy");
             return Ok(End::Postponed { seconds: 60 });
         }
-        let repositories = match self.cancel.unless_cancelled(self.inputs.postgres.pgbackrest().repositories()).await {
+        let repositories = match self.cancel.unless_cancelled(self.context.postgres.pgbackrest().repositories()).await {
             Err(error) if self.task.is_backup() => return Ok(End::NoStanza(self.outcome(Some(error)))),
             repositories => repositories?,
         };
@@ -161,7 +166,7 @@ impl Work {
         let end = ends.into_iter().reduce(End::and).ok_or(refusal.unwrap_or(PgError::Cancelled))?;
         // What the check finds is then stored together with the outcome.
         if self.task.is_backup() && matches!(&end, End::Finished(outcome) if outcome.backup.is_some()) {
-            let _ = self.cancel.unless_cancelled(async { Ok(self.inputs.checker.check_all().await) }).await;
+            let _ = self.cancel.unless_cancelled(async { Ok(self.checker.check_all().await) }).await;
         }
         Ok(end)
     }
@@ -203,7 +208,7 @@ impl Work {
             let existed = request.reason == Reason::First && found.stop < request.at;
             return Ok(End::Finished(Outcome { backup, existed, ended_at: found.stop, seconds, ..self.outcome(None) }));
         }
-        repository.take_backup(&self.inputs.postgres, self.task.name(), &self.cancel, &self.copied_percent).await?;
+        repository.take_backup(&self.context.postgres, self.task.name(), &self.cancel, &self.copied_percent).await?;
         let list = async { Ok(repository.catalog(CatalogDepth::BackupsOnly).await.ok()) };
         let catalog = self.cancel.unless_cancelled(list).await.ok().flatten();
         let backup = catalog.and_then(|mut catalog| catalog.backups.pop()).map(|backup| backup.label);
@@ -212,10 +217,10 @@ impl Work {
 
     /// Whether the repository can restore a commit of this moment.
     async fn is_restorable(&self, repository: &PgBackRest) -> Result<bool, PgError> {
-        if let JobEnd::Failed(why) = self.inputs.postgres.archive_current_wal().await? {
+        if let JobEnd::Failed(why) = self.context.postgres.archive_current_wal().await? {
             return Err(PgError::Misconfigured(why));
         }
-        Ok(self.inputs.checker.check(repository).await?.unrestorable.is_none())
+        Ok(self.checker.check(repository).await?.unrestorable.is_none())
     }
 
     fn former_system_ids(&self) -> Vec<SystemId> {
@@ -232,20 +237,20 @@ impl Work {
     }
 
     async fn awaits_restart(&self) -> bool {
-        let layers = self.inputs.layers.borrow().clone();
+        let layers = self.context.layers();
         layers.checked.postgres.parameters.get("archive_mode").is_some_and(|mode| boolean(mode) != Some(false))
-            && matches!(timeout(QUERY_TIMEOUT, self.inputs.postgres.upkeep()).await, Ok(Ok(server)) if !server.archives)
+            && matches!(timeout(QUERY_TIMEOUT, self.context.postgres.upkeep()).await, Ok(Ok(server)) if !server.archives)
     }
 
     /// The repository is checked now, because a backup of the operator's or of another cluster may have come since.
     async fn expire(&self, repository: &PgBackRest) -> Result<End, PgError> {
-        if self.cancel.unless_cancelled(self.inputs.postgres.pgbackrest().expires_automatically()).await? {
-            let check = self.cancel.unless_cancelled(self.inputs.checker.check(repository)).await?;
+        if self.cancel.unless_cancelled(self.context.postgres.pgbackrest().expires_automatically()).await? {
+            let check = self.cancel.unless_cancelled(self.checker.check(repository)).await?;
             // A newest backup that lacks its WAL still counts for the retention, and would push out one that has it.
             match check.expiry_held.or(check.unrestorable) {
                 Some(why) if check.is_incomplete => return Err(PgError::Misconfigured(why)),
                 Some(why) => tracing::warn!("no backup expires, because {}", repository.about_repository(why)),
-                None => repository.expire_backups(&self.inputs.postgres, &self.cancel).await?,
+                None => repository.expire_backups(&self.context.postgres, &self.cancel).await?,
             }
         }
         Ok(End::Finished(self.outcome(None)))
@@ -255,7 +260,7 @@ impl Work {
     async fn is_restoring_a_copy(&self) -> bool {
         let mut requests = Vec::new();
         for member in self.cluster.members.values().filter(|member| member.agent.is_some()) {
-            requests.push(self.inputs.client.copy_beside(member));
+            requests.push(self.context.client.copy_beside(member));
         }
         join_all(requests).await.into_iter().flatten().any(|copy| matches!(copy.state, CopyState::Working { .. }))
     }
@@ -263,7 +268,7 @@ impl Work {
     async fn verify(&self, repository: &PgBackRest) -> Result<End, PgError> {
         let system_id = self.cluster.system_id();
         let verified =
-            self.inputs.postgres.verify_backup(repository, system_id, &self.cancel, &self.verification).await?;
+            self.context.postgres.verify_backup(repository, system_id, &self.cancel, &self.verification).await?;
         let detail = Some(one_line(&verified.to_string()));
         Ok(End::Finished(Outcome { backup: Some(verified.backup), detail, ..self.outcome(None) }))
     }

@@ -11,10 +11,14 @@ use tamada_api::server::{BesideRequest, BesideStart};
 use tamada_model::{JobEnd, Reply, Report, Wall};
 use tamada_net::clock;
 use tamada_postgres::{CancelToken, CopyProgress, PgError, Postgres, RestoredCopy};
+use tamada_process::runner::Runner;
 use tamada_wire::beside::{BesideResponse, CopyState, CopyStatus, DEFAULT_PORT};
 use tokio::sync::{Mutex, watch};
 use tokio::time::{sleep, timeout};
 
+use crate::Context;
+
+const NAME: &str = "restored-copy";
 /// How long a request waits for the one before it.
 const TURN_TIMEOUT: Duration = Duration::from_secs(30);
 /// The expiry is a time of day, and the clock may be set meanwhile.
@@ -23,6 +27,7 @@ const MAX_SLEEP_SECONDS: f64 = 60.0;
 #[derive(Clone)]
 pub struct Beside {
     postgres: Postgres,
+    runner: Runner,
     task: Arc<Mutex<Option<Task>>>,
 }
 
@@ -39,11 +44,12 @@ enum Source {
 }
 
 impl Beside {
-    pub fn start(postgres: Postgres) -> Self {
-        let beside = Self { postgres: postgres.clone(), task: Arc::default() };
+    pub fn start(context: &Context) -> Self {
+        let (postgres, runner) = (context.postgres.clone(), context.runner.clone());
+        let beside = Self { postgres: postgres.clone(), runner: runner.clone(), task: Arc::default() };
         let mut task = beside.task.clone().try_lock_owned().expect("it was just created");
-        tokio::spawn(async move {
-            let adopted = adopt(&postgres).await.map(|found| *task = found);
+        context.runner.spawn_once(NAME, async move {
+            let adopted = adopt(&postgres, &runner).await.map(|found| *task = found);
             drop(task);
             if let Err(error) = adopted.and(postgres.clean_up_verification().await) {
                 tracing::warn!("cannot remove an incomplete restored copy: {}", error.with_causes());
@@ -116,7 +122,7 @@ impl Beside {
         if start.dry_run {
             return Ok(status);
         }
-        *task = Some(Task::spawn(copy, status.clone(), Source::Backup(start)));
+        *task = Some(Task::spawn(&self.runner, copy, status.clone(), Source::Backup(start)));
         Ok(working(&status, CopyProgress::Preparing))
     }
 
@@ -135,22 +141,22 @@ impl Beside {
     }
 }
 
-async fn adopt(postgres: &Postgres) -> Result<Option<Task>, PgError> {
+async fn adopt(postgres: &Postgres, runner: &Runner) -> Result<Option<Task>, PgError> {
     let mut copy = postgres.copy_beside(DEFAULT_PORT);
     match copy.read_record().await?.and_then(|text| serde_json::from_str::<CopyStatus>(&text).ok()) {
         Some(status) if seconds_left(&status) > 0.0 => {
-            Ok(Some(Task::spawn(postgres.copy_beside(status.port), status, Source::EarlierAgent)))
+            Ok(Some(Task::spawn(runner, postgres.copy_beside(status.port), status, Source::EarlierAgent)))
         }
         Some(_) | None => copy.remove().await.map(|()| None),
     }
 }
 
 impl Task {
-    fn spawn(mut copy: RestoredCopy, status: CopyStatus, source: Source) -> Self {
+    fn spawn(runner: &Runner, mut copy: RestoredCopy, status: CopyStatus, source: Source) -> Self {
         let (published, receiver) = watch::channel(Some(working(&status, "starting")));
         let task = Self { cancel: CancelToken::default(), status: receiver };
         let cancel = task.cancel.clone();
-        tokio::spawn(async move {
+        runner.spawn_once(NAME, async move {
             let ended = match Box::pin(keep(&mut copy, &status, source, &cancel, &published)).await {
                 Err(PgError::Cancelled) => Ok(()),
                 ended => ended,

@@ -8,10 +8,10 @@ use std::time::Duration;
 use tamada_model::{Cure, JobEnd, Mono, RepositoryCheck, SystemId, WalPoint};
 use tamada_net::clock;
 use tamada_postgres::{PgBackRest, PgError, Postgres};
+use tamada_process::runner::{AbortOnDrop, Runner};
 use tamada_wire::backup_tasks::{BackupTasks, Check, Task};
 use tamada_wire::events::one_line;
 use tokio::sync::Notify;
-use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 /// A new primary's first moments belong to its clients.
@@ -61,9 +61,9 @@ impl Checker {
     }
 
     /// The checks end when the result is dropped.
-    pub fn start(self: &Arc<Self>) -> JoinSet<()> {
+    pub fn start(self: &Arc<Self>, runner: &Runner) -> AbortOnDrop {
         *self.state() = State::default();
-        JoinSet::from_iter([self.clone().run()])
+        AbortOnDrop(runner.spawn("backup-checks", self.clone(), |checker| Box::pin(checker.run())))
     }
 
     pub fn check_soon(&self) {
@@ -124,7 +124,7 @@ impl Checker {
         Ok(found)
     }
 
-    async fn run(self: Arc<Self>) {
+    async fn run(&self) {
         let mut delay = FIRST_DELAY;
         loop {
             let _ = timeout(delay, self.due.notified()).await;

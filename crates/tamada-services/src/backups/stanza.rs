@@ -22,6 +22,7 @@ use tamada_wire::stanza::{ClusterRecord, History, Ownership};
 use tokio::sync::watch;
 
 use crate::Context;
+use crate::service::{Input, Round, Service};
 use rules::Wait;
 
 const POLL: Duration = Duration::from_secs(20);
@@ -35,7 +36,6 @@ const FIRST_DELAY: Duration = Duration::from_secs(1);
 struct Keeper {
     postgres: Postgres,
     dcs: Arc<dyn Dcs>,
-    layers: watch::Receiver<Arc<Layers>>,
     reports: watch::Receiver<Arc<Report>>,
     /// The `backups` key as last read or written.
     stored: Option<Versioned<String>>,
@@ -44,6 +44,8 @@ struct Keeper {
     known: Option<Ownership>,
     /// What was last asked of pgBackRest for which repository, and when that is to be checked again.
     applied: Option<(String, Option<bool>, Deadline)>,
+    /// Why that has failed, as of the first attempt.
+    apply_problem: Option<String>,
     duty: Option<Duty>,
 }
 
@@ -60,11 +62,17 @@ struct Duty {
 }
 
 pub fn start(context: &Context) {
-    let Context { postgres, dcs, layers, reports, .. } = context.clone();
-    let written_at = Mono::default();
-    let keeper =
-        Keeper { postgres, dcs, layers, reports, stored: None, written_at, known: None, applied: None, duty: None };
-    tokio::spawn(keeper.run());
+    context.spawn(Keeper {
+        postgres: context.postgres.clone(),
+        dcs: context.dcs.clone(),
+        reports: context.reports.clone(),
+        stored: None,
+        written_at: Mono::default(),
+        known: None,
+        applied: None,
+        apply_problem: None,
+        duty: None,
+    });
 }
 
 /// The leader. Without one, as during a point-in-time recovery, the first member shows that the cluster is alive.
@@ -82,18 +90,28 @@ fn history(report: &Report, cluster: &Cluster) -> Option<History> {
     facts.data.present()?.lineage(cluster.member(&report.name)?.timeline?).as_ref().map(History::from)
 }
 
-impl Keeper {
-    async fn run(mut self) {
-        while self.reports.changed().await.is_ok() {
-            let (report, layers) = (self.reports.borrow_and_update().clone(), self.layers.borrow().clone());
-            match (&report.cluster, &layers.checked.postgres.pgbackrest) {
-                (Some(cluster), Some(tool)) => self.round(&report, cluster, &layers, tool.repository_name()).await,
-                _ => self.duty = None,
-            }
+impl Service for Keeper {
+    const NAME: &'static str = "stanza";
+    /// It makes several requests to a repository that may be far away, or not respond.
+    const LONGEST_ROUND: Duration = Duration::from_secs(3600);
+
+    /// A poll that is due happens at the next report, so an idle agent has no timer for it.
+    async fn round(&mut self, Input { report, layers, .. }: &Input) -> Round {
+        match (&report.cluster, &layers.checked.postgres.pgbackrest) {
+            (Some(cluster), Some(tool)) => self.converge(report, cluster, layers, tool.repository_name()).await,
+            _ => (self.duty, self.apply_problem) = (None, None),
         }
+        Round { problems: Vec::from_iter(self.apply_problem.clone()), ..Round::default() }
     }
 
-    async fn round(&mut self, report: &Report, cluster: &Cluster, layers: &Arc<Layers>, repository: String) {
+    /// The claim stays, because the key may have lost it. A wait for the owner begins again, as on a new leader.
+    fn recover(&mut self) {
+        (self.duty, self.applied) = (None, None);
+    }
+}
+
+impl Keeper {
+    async fn converge(&mut self, report: &Report, cluster: &Cluster, layers: &Arc<Layers>, repository: String) {
         if report.cluster_seen_at > Some(self.written_at) && cluster.backups != self.stored {
             self.stored.clone_from(&cluster.backups);
             self.known = BackupTasks::of(cluster).ownership.or(self.known.take());
@@ -147,16 +165,13 @@ impl Keeper {
     async fn apply(&mut self, repository: &str) {
         let wanted = self.own(repository).map(|own| own.withheld);
         let is_same = |(name, applied, _): &(String, Option<bool>, Deadline)| name == repository && *applied == wanted;
-        let last = self.applied.as_ref().filter(|last| is_same(last));
-        if last.is_some_and(|(.., due)| !due.has_passed()) {
+        if self.applied.as_ref().filter(|last| is_same(last)).is_some_and(|(.., due)| !due.has_passed()) {
             return;
         }
         let result = self.postgres.pgbackrest().withhold_stanza(wanted).await;
-        if let Err(error) = &result
-            && last.is_none()
-        {
-            tracing::warn!("cannot set whether pgBackRest may write to the stanza: {}", error.with_causes());
-        }
+        let problem =
+            |error: &PgError| format!("cannot set whether pgBackRest may write to the stanza: {}", error.with_causes());
+        self.apply_problem = result.as_ref().err().map(|error| self.apply_problem.take().unwrap_or(problem(error)));
         let due = Deadline::after(if result.is_ok() { POLL } else { FAST_POLL });
         self.applied = Some((repository.to_owned(), wanted, due));
     }
@@ -206,6 +221,7 @@ impl Keeper {
         if own.withheld && !next.withheld {
             // After failures the archiver rests for a minute, unless a segment is completed.
             let postgres = self.postgres.clone();
+            // Ends when the segment is archived, or has stalled.
             tokio::spawn(async move { postgres.archive_current_wal().await.map(drop) });
         }
         written

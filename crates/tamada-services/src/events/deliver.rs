@@ -2,7 +2,6 @@
 //! learns that one has sent it. They take turns, so that usually only the first sends.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_model::Mono;
@@ -37,10 +36,10 @@ pub fn retry_delay(failures: u32) -> Duration {
 }
 
 /// Records when a channel is turned on, so that it gets no earlier events.
-pub(super) async fn follow_configuration(shared: Arc<Shared>) {
+pub(super) async fn follow_configuration(shared: &Shared) {
     // The webhook may come from the DCS.
-    let _ = shared.inputs.reports.clone().wait_for(|report| report.cluster.is_some()).await;
-    let mut layers = shared.inputs.layers.clone();
+    let _ = shared.context.reports.clone().wait_for(|report| report.cluster.is_some()).await;
+    let mut layers = shared.context.layers.clone();
     loop {
         let (configured, now) = (shared.configured_channels().into_iter(), clock::now().wall.micros());
         shared.channels.send_if_modified(|channels| {
@@ -54,14 +53,14 @@ pub(super) async fn follow_configuration(shared: Arc<Shared>) {
     }
 }
 
-pub(super) async fn run(shared: Arc<Shared>, channel: Channel) {
+pub(super) async fn run(shared: &Shared, channel: Channel) {
     let (mut lists, mut peers) = (shared.list.subscribe(), shared.peers.subscribe());
-    let mut layers = shared.inputs.layers.clone();
+    let mut layers = shared.context.layers.clone();
     let mut unsent: BTreeMap<String, Unsent> = BTreeMap::new();
     let mut destination = None;
     loop {
         let (list, now) = (lists.borrow_and_update().clone(), clock::now());
-        if replace(&mut destination, |_| send::destination(&shared.layers().checked.notify, channel).cloned()) {
+        if replace(&mut destination, |_| send::destination(&shared.context.layers().checked.notify, channel).cloned()) {
             unsent.clear();
         }
         let turned_on = shared.channels.borrow().get(&channel).copied().filter(|_| destination.is_some());
@@ -94,7 +93,7 @@ pub(super) async fn run(shared: Arc<Shared>, channel: Channel) {
             // Another member may have sent it during this round.
             let is_still_wanted = lists.borrow().get(&event.id).is_some_and(is_wanted);
             if let Some(state) = state.filter(|_| is_still_wanted) {
-                attempt(&shared, channel, event, state, now.mono).await;
+                attempt(shared, channel, event, state, now.mono).await;
             }
         }
     }

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use tamada_api::client::events::EventsError;
 use tamada_model::{AgentId, MemberName, Report};
+use tamada_process::runner::AbortOnDrop;
 use tamada_wire::events::{Channel, EventsDocument};
-use tokio::task::JoinSet;
 
 use super::{Shared, replace};
 
@@ -112,42 +112,46 @@ impl Shared {
 }
 
 /// Each peer has a task, so that one that hangs delays no other.
-pub(super) async fn run(shared: Arc<Shared>) {
-    let (mut peers, mut served, mut tasks) = (shared.peers.subscribe(), Vec::new(), JoinSet::new());
+pub(super) async fn run(shared: &Arc<Shared>) {
+    let (mut peers, mut served, mut tasks) = (shared.peers.subscribe(), Vec::new(), Vec::new());
     loop {
         let agents: Vec<_> =
             peers.borrow_and_update().agents().map(|(name, agent, url)| (name.clone(), agent, url.clone())).collect();
         if replace(&mut served, |_| agents) {
-            tasks.shutdown().await;
+            tasks.clear();
             for (name, _, api_url) in &served {
-                tasks.spawn(keep_merged(shared.clone(), name.clone(), api_url.clone()));
+                let state = (shared.clone(), name.clone(), api_url.clone());
+                let task = shared.context.runner.spawn("event-exchange", state, |(shared, name, api_url)| {
+                    Box::pin(keep_merged(shared, name, api_url))
+                });
+                tasks.push(AbortOnDrop(task));
             }
         }
         let _ = peers.changed().await;
     }
 }
 
-async fn keep_merged(shared: Arc<Shared>, name: MemberName, api_url: String) {
+async fn keep_merged(shared: &Shared, name: &MemberName, api_url: &str) {
     let (mut list, mut channels, mut peers) =
         (shared.list.subscribe(), shared.channels.subscribe(), shared.peers.subscribe());
-    let (client, mut delay) = (&shared.inputs.client, FIRST_RETRY);
+    let (client, mut delay) = (&shared.context.client, FIRST_RETRY);
     loop {
         let ours = list.borrow_and_update().clone();
-        let mut result = client.events(&api_url, Some(&shared.document(&ours))).await;
+        let mut result = client.events(api_url, Some(&shared.document(&ours))).await;
         let must_retry = !matches!(result, Ok(_) | Err(EventsError::Unsupported));
         // Members that may not write to each other still converge, because each keeps reading the other's list.
         if let Err(EventsError::Refused(_)) = result {
-            result = client.events(&api_url, None).await;
+            result = client.events(api_url, None).await;
         }
         match result {
             Ok(theirs) => shared.receive(&theirs),
-            Err(EventsError::Unsupported) => shared.set_contact(&name, |_| Contact::Unsupported),
+            Err(EventsError::Unsupported) => shared.set_contact(name, |_| Contact::Unsupported),
             Err(error) => tracing::debug!("could not exchange events with {name}: {error}"),
         }
-        shared.set_contact(&name, |known| if *known == Contact::Untried { Contact::Failed } else { known.clone() });
+        shared.set_contact(name, |known| if *known == Contact::Untried { Contact::Failed } else { known.clone() });
         // Its key may vanish and return before `run` notices.
         let is_new =
-            |peers: &Peers| peers.iter().any(|(other, peer)| *other == name && peer.contact == Contact::Untried);
+            |peers: &Peers| peers.iter().any(|(other, peer)| other == name && peer.contact == Contact::Untried);
         tokio::select! {
             _ = list.changed() => {}
             _ = channels.changed() => {}

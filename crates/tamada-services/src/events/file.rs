@@ -17,17 +17,21 @@ const RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// Reads the file, and from then on writes it after every change.
 pub(super) async fn load(shared: &Arc<Shared>) {
-    let (shared, (done, is_done)) = (shared.clone(), oneshot::channel::<()>());
-    tokio::spawn(async move {
-        read(&shared).await;
-        drop(done);
-        keep_written(&shared).await;
+    let (done, is_done) = oneshot::channel::<()>();
+    shared.context.runner.spawn("event-file", (shared.clone(), Some(done)), |(shared, done)| {
+        Box::pin(async move {
+            // After a restart, the file is older than what this member knows.
+            if let Some(_done) = done.take() {
+                read(shared).await;
+            }
+            keep_written(shared).await;
+        })
     });
     let _ = timeout(READ_TIMEOUT, is_done).await;
 }
 
 async fn read(shared: &Shared) {
-    let postgres = shared.inputs.postgres.clone();
+    let postgres = shared.context.postgres.clone();
     let Ok(Some(text)) = spawn_blocking(move || postgres.read_events_file()).await else { return };
     match serde_json::from_str::<EventsFile>(&text) {
         Ok(file) if file.scope != shared.scope => {}
@@ -55,7 +59,7 @@ async fn keep_written(shared: &Shared) {
         let leader = leader.borrow_and_update().as_ref().map(MemberName::to_string);
         let channels = channels.borrow_and_update().clone();
         let file = EventsFile { scope: shared.scope.clone(), leader, channels, events: EventList::clone(&events) };
-        let postgres = shared.inputs.postgres.clone();
+        let postgres = shared.context.postgres.clone();
         let written = spawn_blocking(move || postgres.write_events_file(&serde_json::to_string(&file)?)).await;
         if let (Ok(Err(error)), false) = (&written, has_failed) {
             tracing::info!("could not write the file of events, and will retry: {error}");

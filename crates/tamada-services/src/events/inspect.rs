@@ -25,15 +25,15 @@ const SURVEY_INTERVAL: Duration = Duration::from_secs(300);
 /// Shorter than the delay of the events, so that each rests on two surveys.
 const SURVEY_INTERVAL_WITH_PROBLEM: Duration = Duration::from_secs(15);
 
-pub(super) async fn host(shared: Arc<Shared>) {
-    let (mut next_read, mut layers) = (Mono::default(), shared.layers());
+pub(super) async fn host(shared: &Shared) {
+    let (mut next_read, mut layers) = (Mono::default(), shared.context.layers());
     loop {
         sleep(HOST_INTERVAL).await;
-        let archiving = archiving(&shared).await;
+        let archiving = archiving(shared).await;
         shared.inspected.send_modify(|inspected| inspected.archiving = archiving);
-        let (before, now) = (std::mem::replace(&mut layers, shared.layers()), clock::now().mono);
+        let (before, now) = (std::mem::replace(&mut layers, shared.context.layers()), clock::now().mono);
         if now >= next_read || !Arc::ptr_eq(&before, &layers) {
-            let check = certificate(&shared).await;
+            let check = certificate(shared).await;
             next_read = now + if check == Some(Check::Passed) { CERTIFICATE_INTERVAL } else { HOST_INTERVAL * 4 };
             shared.inspected.send_modify(|inspected| inspected.certificates = check);
         }
@@ -41,12 +41,12 @@ pub(super) async fn host(shared: Arc<Shared>) {
 }
 
 async fn upkeep(shared: &Shared) -> Option<Upkeep> {
-    shared.report().postgres.as_ref()?.probe.live()?;
-    timeout(TIMEOUT, shared.inputs.postgres.upkeep()).await.ok()?.ok()
+    shared.context.report().postgres.as_ref()?.probe.live()?;
+    timeout(TIMEOUT, shared.context.postgres.upkeep()).await.ok()?.ok()
 }
 
 async fn archiving(shared: &Shared) -> Option<Check> {
-    let data_dir = shared.layers().checked.postgres.data_dir.clone();
+    let data_dir = shared.context.layers().checked.postgres.data_dir.clone();
     let backlog = spawn_blocking(move || archive_backlog(&data_dir)).await.ok()?.ok()?;
     let waited = backlog.oldest_at.map_or(0.0, |oldest| clock::now().wall.seconds_from(oldest));
     if waited < ARCHIVE_GRACE_SECONDS {
@@ -64,7 +64,7 @@ async fn archiving(shared: &Shared) -> Option<Check> {
 
 /// Any client may read the events, so the text names the setting and not the file.
 async fn certificate(shared: &Shared) -> Option<Check> {
-    let (layers, of_postgres) = (shared.layers(), upkeep(shared).await.map(|server| server.tls_files));
+    let (layers, of_postgres) = (shared.context.layers(), upkeep(shared).await.map(|server| server.tls_files));
     let has_all_files = of_postgres.is_some();
     let all = spawn_blocking(move || certificates(&layers.checked, of_postgres.unwrap_or_default())).await.ok()?;
     let first = all.iter().filter_map(|file| Some((*file.expires_at.as_ref().ok()?, &file.setting))).min();
@@ -78,20 +78,20 @@ async fn certificate(shared: &Shared) -> Option<Check> {
 }
 
 /// Only the member that records the cluster's events asks the others and the DCS nodes.
-pub(super) async fn cluster(shared: Arc<Shared>) {
+pub(super) async fn cluster(shared: &Shared) {
     let (mut surveyed, mut next_survey) = (None, Mono::default());
     loop {
         sleep(CLUSTER_INTERVAL).await;
-        let (report, now) = (shared.report(), clock::now().mono);
+        let (report, now) = (shared.context.report(), clock::now().mono);
         let records = shared.peers.borrow().rank(&report) == Some(0) && report.is_fresh(now);
         let Some(cluster) = report.cluster.as_ref().filter(|_| records) else {
             surveyed = None;
             shared.inspected.send_modify(|inspected| inspected.redundancy = None);
             continue;
         };
-        let outline = (outline(cluster), voters_in_contact(&shared).await);
+        let outline = (outline(cluster), voters_in_contact(shared).await);
         if replace(&mut surveyed, |_| Some(outline)) || now >= next_survey {
-            let found = Box::pin(redundancy(&shared.inputs.client, &shared.layers().checked, cluster)).await;
+            let found = Box::pin(redundancy(&shared.context.client, &shared.context.layers().checked, cluster)).await;
             let has_problem = cluster.members.len() > 1 && found.failover_obstacle.is_some()
                 || found.voters.iter().flatten().any(|voter| voter.problem.is_some());
             next_survey = now + if has_problem { SURVEY_INTERVAL_WITH_PROBLEM } else { SURVEY_INTERVAL };
@@ -110,7 +110,7 @@ fn outline(cluster: &Cluster) -> impl PartialEq + use<> {
 }
 
 async fn voters_in_contact(shared: &Shared) -> Option<Vec<bool>> {
-    let status = shared.inputs.embedded_store.as_ref()?.status(TIMEOUT).await.ok()?;
+    let status = shared.embedded_store.as_ref()?.status(TIMEOUT).await.ok()?;
     let voters = status.members.iter().filter(|node| node.voter);
     Some(voters.map(|node| node.is_in_contact()).collect())
 }

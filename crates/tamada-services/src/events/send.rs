@@ -37,7 +37,7 @@ pub fn destination(notify: &NotifyConfig, channel: Channel) -> Option<&Secret> {
 }
 
 pub(super) async fn send(shared: &Shared, channel: Channel, event: &Event) -> Result<(), SendError> {
-    send_to(&shared.layers().checked.notify, &shared.scope, channel, event).await
+    send_to(&shared.context.layers().checked.notify, &shared.scope, channel, event).await
 }
 
 pub async fn send_to(notify: &NotifyConfig, scope: &str, channel: Channel, event: &Event) -> Result<(), SendError> {

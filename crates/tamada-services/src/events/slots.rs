@@ -11,19 +11,36 @@ use tamada_wire::events::{Event, Kind};
 
 use super::Shared;
 use super::detect::Input;
+use crate::service::{self, Round, Service};
 
-pub(super) async fn run(shared: Arc<Shared>) {
-    let (mut reports, mut identities) = (shared.inputs.reports.clone(), BTreeMap::new());
-    while reports.changed().await.is_ok() {
-        for gap in shared.inputs.postgres.take_slot_gaps() {
-            record(&shared, Kind::SlotGap, &gap.slot, gap.to_string(), Vec::new());
+pub(super) struct Gaps {
+    shared: Arc<Shared>,
+    identities: BTreeMap<String, SlotIdentity>,
+}
+
+impl Gaps {
+    pub(super) fn new(shared: Arc<Shared>) -> Self {
+        Self { shared, identities: BTreeMap::new() }
+    }
+}
+
+impl Service for Gaps {
+    const NAME: &'static str = "slot-gaps";
+
+    async fn round(&mut self, service::Input { report, .. }: &service::Input) -> Round {
+        let Self { shared, identities } = self;
+        for gap in shared.context.postgres.take_slot_gaps() {
+            record(shared, Kind::SlotGap, &gap.slot, gap.to_string(), Vec::new());
         }
-        let report = shared.report();
         match report.postgres.as_ref().and_then(|facts| facts.probe.live()).is_some_and(Live::is_primary) {
-            true => end_gaps(&shared, &mut identities).await,
+            true => end_gaps(shared, identities).await,
             false => identities.clear(),
         }
+        Round::default()
     }
+
+    /// Each identity is a fact of its own. Without it, a slot that was replaced would keep its predecessor's gap.
+    fn recover(&mut self) {}
 }
 
 /// `identities` has the slot that each open event was first seen with, because it may be replaced between two reports.
@@ -33,7 +50,7 @@ async fn end_gaps(shared: &Shared, identities: &mut BTreeMap<String, SlotIdentit
     identities.retain(|id, _| gaps.iter().any(|gap| gap.id == *id));
     for gap in gaps {
         let slot = gap.subject.as_deref().unwrap_or_default();
-        let Ok(identity) = shared.inputs.postgres.slot_identity(slot).await else { continue };
+        let Ok(identity) = shared.context.postgres.slot_identity(slot).await else { continue };
         if identity.is_none_or(|now| *identities.entry(gap.id.clone()).or_insert(now) != now) {
             let text = format!("the logical slot {slot}, whose consumer may have missed commits, was dropped");
             record(shared, Kind::SlotDropped, slot, text, vec![gap.id.clone()]);
@@ -42,7 +59,7 @@ async fn end_gaps(shared: &Shared, identities: &mut BTreeMap<String, SlotIdentit
 }
 
 fn record(shared: &Shared, kind: Kind, slot: &str, text: String, ends: Vec<String>) {
-    let (report, list) = (shared.report(), shared.list.borrow().clone());
+    let (report, list) = (shared.context.report(), shared.list.borrow().clone());
     let input = Input { report: &report, list: &list, rank: None, now: clock::now() };
     let event = Event { ends, ..input.event(kind, Some(slot), text) };
     tracing::info!("recorded the event {}", event.id);

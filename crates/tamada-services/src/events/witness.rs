@@ -7,6 +7,7 @@ use std::time::Duration;
 use tamada_config::VoterSettings;
 use tamada_config::secrets::Sealed;
 use tamada_net::clock;
+use tamada_process::runner::Runner;
 use tamada_raft::{Client, KeyValue, Keys};
 use tamada_wire::events::{Channel, Event, Kind, one_line, word};
 use tamada_wire::keys::{INITIALIZE, MEMBERS, SECRETS};
@@ -39,15 +40,18 @@ enum Databases {
 }
 
 /// Does nothing if the file names no cluster.
-pub fn start(client: Client, settings: watch::Receiver<VoterSettings>) {
+pub fn start(runner: &Runner, client: Client, settings: watch::Receiver<VoterSettings>) {
     let VoterSettings { scope, voter, .. } = settings.borrow().clone();
     let Some((scope, key_prefix)) = scope.zip(voter.key_prefix) else { return };
     let witness = Witness { client, settings, name: voter.name.unwrap_or(voter.self_addr), scope, key_prefix };
     let events = broadcast::Sender::new(QUEUE);
-    for channel in [Channel::Webhook, Channel::Command] {
-        tokio::spawn(witness.clone().deliver(channel, events.subscribe()));
+    for (name, channel) in [("event-webhook", Channel::Webhook), ("event-command", Channel::Command)] {
+        let state = (witness.clone(), events.subscribe(), channel);
+        runner.spawn(name, state, |(witness, events, channel)| Box::pin(witness.deliver(*channel, events)));
     }
-    tokio::spawn(witness.detect(events));
+    runner.spawn("event-detection", (witness, events, None), |(witness, events, open)| {
+        Box::pin(witness.detect(events, open))
+    });
 }
 
 impl Witness {
@@ -71,8 +75,9 @@ impl Witness {
         }
     }
 
-    async fn detect(self, events: broadcast::Sender<Event>) {
-        let (mut open, mut failed_checks) = (None, 0_u32);
+    /// `open` is the ID of the event that has not ended yet.
+    async fn detect(&self, events: &broadcast::Sender<Event>, open: &mut Option<String>) {
+        let mut failed_checks = 0_u32;
         loop {
             sleep(CHECK_INTERVAL).await;
             let databases = self.databases().await;
@@ -80,7 +85,7 @@ impl Witness {
             let event = match databases {
                 Databases::Lost(evidence) if open.is_none() && failed_checks >= CHECKS_UNTIL_LOST => {
                     let event = self.event(Kind::DatabasesLost, &format!("sees no working database: {evidence}"));
-                    open = Some(event.id.clone());
+                    *open = Some(event.id.clone());
                     event
                 }
                 Databases::Running if open.is_some() => Event {
@@ -110,7 +115,7 @@ impl Witness {
     }
 
     /// One event at a time, so that an end does not overtake its beginning.
-    async fn deliver(self, channel: Channel, mut events: broadcast::Receiver<Event>) {
+    async fn deliver(&self, channel: Channel, events: &mut broadcast::Receiver<Event>) {
         loop {
             match events.recv().await {
                 Ok(event) => self.send(channel, &event).await,

@@ -8,9 +8,12 @@ use std::sync::{Arc, Mutex};
 
 use tamada_fence::guard::{Address, AddressDeadlines};
 use tamada_net::locked;
+use tamada_process::runner::Runner;
 use tamada_vip::{Desired, Keeper, Status, VirtualIp};
 
 use super::REMOVAL_TIMEOUT;
+
+const NAME: &str = "vip-keeper";
 
 /// An address keeps its identity when its prefix length changes.
 type Key = (IpAddr, String);
@@ -33,13 +36,17 @@ struct Entry {
 }
 
 impl Addresses {
-    pub fn start(keeper: Keeper, guard: AddressDeadlines) -> Self {
+    pub fn start(runner: &Runner, keeper: Keeper, guard: AddressDeadlines) -> Self {
         let addresses = Self { keeper, guard, entries: Arc::default() };
-        let (follower, mut attempts) = (addresses.clone(), addresses.keeper.attempts());
-        tokio::spawn(async move {
-            while attempts.changed().await.is_ok() {
-                follower.forget_removed();
-            }
+        let state = (addresses.clone(), addresses.keeper.attempts(), runner.clone());
+        runner.spawn(NAME, state, |(addresses, attempts, runner)| {
+            Box::pin(async move {
+                while attempts.changed().await.is_ok() {
+                    addresses.forget_removed();
+                }
+                // This task has a handle to the keeper, so only a panic ends the keeper's thread.
+                runner.record_stop(NAME, "its thread has ended");
+            })
         });
         addresses
     }

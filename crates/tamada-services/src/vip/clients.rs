@@ -11,6 +11,7 @@ use std::time::Duration;
 use tamada_api::client::Client;
 use tamada_model::{MemberName, Reply};
 use tamada_net::locked;
+use tamada_process::runner::Runner;
 use tamada_vip::{Connections, Keeper, MAX_CONNECTIONS, Status};
 use tamada_wire::vip::{ConnectionsReply, ConnectionsUpdate};
 use tokio::runtime::{Handle, Runtime};
@@ -19,6 +20,7 @@ use tokio::task::AbortHandle;
 
 use super::copy::{self, Peers};
 
+pub const NAME: &str = "vip-clients";
 /// How long the owner's work must last for an earlier failure to count as over, and the pause after a failure.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -81,7 +83,7 @@ impl Clients {
     pub fn start(keeper: Keeper, client: Client) -> io::Result<Self> {
         let ((_running, dropped), (hand_over, handed)) = (oneshot::channel(), mpsc::channel::<Runtime>());
         // The thread comes first, because dropping a runtime here would panic.
-        let thread = std::thread::Builder::new().name("vip-clients".into()).stack_size(512 * 1024);
+        let thread = std::thread::Builder::new().name(NAME.into()).stack_size(512 * 1024);
         thread.spawn(move || handed.recv().map(|runtime| runtime.block_on(dropped)))?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let handle = runtime.handle().clone();
@@ -91,13 +93,23 @@ impl Clients {
     }
 
     /// An address that stays keeps its list.
-    pub fn configure(&mut self, ips: &[IpAddr]) -> BTreeMap<IpAddr, Tracked> {
+    pub fn configure(&mut self, runner: &Runner, ips: &[IpAddr]) -> BTreeMap<IpAddr, Tracked> {
         self.addresses.extract_if(.., |ip, _| !ips.contains(ip)).for_each(|(_, (_, task))| task.abort());
         for ip in ips {
             self.addresses.entry(*ip).or_insert_with(|| {
                 let tracked = Tracked { connections: Connections::new(*ip), failures: Arc::default() };
-                let task = follow(tracked.clone(), self.keeper.status(), self.client.clone(), self.peers.subscribe());
-                (tracked, self.runtime.spawn(task).abort_handle())
+                let state = (
+                    runner.clone(),
+                    tracked.clone(),
+                    self.keeper.status(),
+                    self.client.clone(),
+                    self.peers.subscribe(),
+                );
+                let _on_its_thread = self.runtime.enter();
+                let task = runner.spawn(NAME, state, |(runner, tracked, status, client, peers)| {
+                    Box::pin(follow(runner, tracked, status, client, peers))
+                });
+                (tracked, task.abort_handle())
             });
         }
         self.addresses.iter().map(|(ip, (tracked, _))| (*ip, tracked.clone())).collect()
@@ -110,10 +122,11 @@ impl Clients {
 
 /// The keeper publishes an address after its first announcement, so the clients' answers already come to this host.
 async fn follow(
-    tracked: Tracked,
-    mut status: watch::Receiver<Vec<Status>>,
-    client: Client,
-    peers: watch::Receiver<Peers>,
+    runner: &Runner,
+    tracked: &Tracked,
+    status: &mut watch::Receiver<Vec<Status>>,
+    client: &Client,
+    peers: &watch::Receiver<Peers>,
 ) {
     let ip = tracked.connections.ip();
     let owns = |all: &Vec<Status>| all.iter().any(|it| it.vip.ip() == ip && it.present && it.wanted == Some(true));
@@ -126,8 +139,8 @@ async fn follow(
         tokio::select! {
             biased;
             () = async { drop(status.wait_for(|all| !owns(all)).await) } => {}
-            () = own(&tracked) => {}
-            () = copy::to_all(&tracked, &client, peers.clone()) => {}
+            () = own(tracked) => {}
+            () = copy::to_all(runner, tracked, client, peers.clone()) => {}
         }
     }
 }

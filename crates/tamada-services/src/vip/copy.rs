@@ -10,12 +10,12 @@ use std::time::Duration;
 use tamada_api::client::Client;
 use tamada_api::client::vip::UpdateError;
 use tamada_model::{AgentId, MemberName, Report};
+use tamada_process::runner::{AbortOnDrop, Runner};
 use tamada_vip::Connection;
 use tamada_wire::vip::{self as wire, ConnectionsReply, ConnectionsUpdate};
 use tokio::sync::watch;
-use tokio::task::JoinSet;
 
-use super::clients::Tracked;
+use super::clients::{NAME, Tracked};
 
 /// This many opened and as many closed connections fit into a request's body.
 const BATCH: usize = 2048;
@@ -55,12 +55,13 @@ pub fn to_wire<'a>(connections: impl IntoIterator<Item = &'a Connection>) -> Vec
 }
 
 /// Each member has a task, so that one that hangs delays no other.
-pub async fn to_all(tracked: &Tracked, client: &Client, mut peers: watch::Receiver<Peers>) {
+pub async fn to_all(runner: &Runner, tracked: &Tracked, client: &Client, mut peers: watch::Receiver<Peers>) {
     loop {
-        let mut tasks = JoinSet::new();
+        let mut tasks = Vec::new();
         tracked.forget_members();
         for peer in peers.borrow_and_update().clone() {
-            tasks.spawn(Link { tracked: tracked.clone(), client: client.clone(), peer, theirs: BTreeSet::new() }.run());
+            let link = Link { tracked: tracked.clone(), client: client.clone(), peer, theirs: BTreeSet::new() };
+            tasks.push(AbortOnDrop(runner.spawn(NAME, link, |link| Box::pin(link.run()))));
         }
         if peers.changed().await.is_err() {
             return std::future::pending().await;
@@ -77,7 +78,7 @@ struct Link {
 }
 
 impl Link {
-    async fn run(mut self) {
+    async fn run(&mut self) {
         let mut delay = FIRST_RETRY;
         loop {
             let name = self.peer.name.clone();

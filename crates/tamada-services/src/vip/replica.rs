@@ -6,10 +6,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
 use tamada_core::HeldLease;
 use tamada_dcs::{Dcs, DcsError, LockResult, Renewal, WriteResult};
 use tamada_model::{DcsConfig, DcsScope, DcsTimeouts, MemberName, Mono};
 use tamada_net::clock;
+use tamada_process::runner::Runner;
 use tamada_vip::{Capability, Desired, VirtualIp};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -33,22 +35,23 @@ pub struct Candidacy {
 pub struct Contender {
     candidacy: watch::Sender<Candidacy>,
     addresses: Addresses,
-    task: JoinHandle<()>,
+    /// `None` if the lock could not be opened.
+    task: Option<JoinHandle<()>>,
 }
 
 impl Contender {
-    pub fn start(first: Candidacy, addresses: Addresses, opener: &Opener, cluster: &DcsScope) -> Self {
+    pub fn start(runner: &Runner, first: Candidacy, addresses: Addresses, opener: &Opener, cluster: &DcsScope) -> Self {
         let (vip, name) = (first.vip.clone(), cluster.name.clone());
         let base = format!("{}/vip/{}", cluster.base, vip.ip());
         let opened = opener.open(DcsScope { base, name: name.clone(), timeouts: first.timeouts });
         let (candidacy, updates) = watch::channel(first);
         addresses.set(&vip, Desired::Unknown);
-        let shared = addresses.clone();
-        let task = tokio::spawn(async move {
-            match opened {
-                Ok(dcs) => Lock { dcs, name, addresses: shared, updates, lease: None, may_hold: true }.run().await,
-                Err(error) => tracing::error!("could not open the lock of virtual IP {vip}: {error}"),
-            }
+        let opened =
+            opened.inspect_err(|error| tracing::error!("could not open the lock of virtual IP {vip}: {error}"));
+        let task = opened.ok().map(|dcs| {
+            // A restart keeps the lease, which is only replaced whole. Its deadline binds the address meanwhile.
+            let lock = Lock { dcs, name, addresses: addresses.clone(), updates, lease: None, may_hold: true };
+            runner.spawn("vip-lock", lock, |lock| Box::pin(lock.run()))
         });
         Self { candidacy, addresses, task }
     }
@@ -61,7 +64,7 @@ impl Contender {
         self.addresses.set(&self.candidacy.borrow().vip, Desired::Release);
         drop(self.candidacy);
         // After the timeout, the lock expires by itself.
-        let _ = tokio::time::timeout(STOP_TIMEOUT, self.task).await;
+        let _ = tokio::time::timeout(STOP_TIMEOUT, OptionFuture::from(self.task)).await;
     }
 }
 
@@ -76,7 +79,7 @@ struct Lock {
 }
 
 impl Lock {
-    async fn run(mut self) {
+    async fn run(&mut self) {
         let mut changed = self.dcs.changed();
         let mut status = self.addresses.keeper().status();
         let mut barred_until = Mono::default();

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use tamada_api::metrics::{Kind, Page, Source};
 use tamada_config::{VipConfig, VipRole};
 use tamada_model::Reply;
+use tamada_process::runner::Runner;
 use tamada_vip::{Capability, Ledger, Status, VipError};
 use tamada_wire::diagnostics::Problem;
 use tamada_wire::vip::ConnectionsUpdate;
@@ -43,23 +44,26 @@ impl VipStatus {
     }
 
     /// Whether this host has, and has announced, all of the primary's addresses. True if there are none.
-    pub fn has_primary_addresses(mut self) -> watch::Receiver<bool> {
+    pub fn has_primary_addresses(self, runner: &Runner) -> watch::Receiver<bool> {
         let (sender, receiver) = watch::channel(self.has_all_of_primary());
-        tokio::spawn(async move {
-            loop {
-                let mut keeper = self.addresses.borrow().as_ref().map(|addresses| addresses.keeper().status());
-                // The list that is read below must not be older than the subscription.
-                keeper.iter_mut().for_each(watch::Receiver::mark_unchanged);
-                let has_all = self.has_all_of_primary();
-                sender.send_if_modified(|had_all| std::mem::replace(had_all, has_all) != has_all);
-                // The keeper is started together with a change of the configuration.
-                tokio::select! {
-                    changed = self.config.changed() => if changed.is_err() { return },
-                    Some(Ok(())) = OptionFuture::from(keeper.as_mut().map(watch::Receiver::changed)) => {}
-                }
-            }
-        });
+        runner
+            .spawn("vip-status", (self, sender), |(status, sender)| Box::pin(status.follow_primary_addresses(sender)));
         receiver
+    }
+
+    async fn follow_primary_addresses(&mut self, sender: &watch::Sender<bool>) {
+        loop {
+            let mut keeper = self.addresses.borrow().as_ref().map(|addresses| addresses.keeper().status());
+            // The list that is read below must not be older than the subscription.
+            keeper.iter_mut().for_each(watch::Receiver::mark_unchanged);
+            let has_all = self.has_all_of_primary();
+            sender.send_if_modified(|had_all| std::mem::replace(had_all, has_all) != has_all);
+            // The keeper is started together with a change of the configuration.
+            tokio::select! {
+                changed = self.config.changed() => if changed.is_err() { return },
+                Some(Ok(())) = OptionFuture::from(keeper.as_mut().map(watch::Receiver::changed)) => {}
+            }
+        }
     }
 
     fn has_all_of_primary(&self) -> bool {
