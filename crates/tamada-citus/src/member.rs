@@ -7,7 +7,8 @@ use tamada_api::client::Client;
 use tamada_config::Layers;
 use tamada_dcs::{Dcs, DcsError};
 use tamada_model::citus::{CitusConfig, Group};
-use tamada_model::{DcsScope, DcsTimeouts, MemberName, Report, Role, State};
+use tamada_model::{DcsScope, DcsTimeouts, MemberName, Report};
+use tamada_net::clock::mono;
 use tamada_postgres::Postgres;
 use tamada_process::runner::Runner;
 use tokio::sync::watch;
@@ -71,12 +72,12 @@ impl LocalMember {
     }
 
     pub async fn until_primary(&self) {
-        self.until(accepts_writes).await;
+        self.until(|report| report.probed_primary(mono()).is_some()).await;
     }
 
     /// A probe that fails does not end the time as the primary.
     pub async fn until_not_primary(&self) {
-        self.until(|report| !is_running_leader(report)).await;
+        self.until(|report| !report.is_working_primary(mono())).await;
     }
 
     /// A new cluster gets the database at its bootstrap. This covers adopted and restored data.
@@ -105,13 +106,4 @@ impl LocalMember {
 pub fn scope_of(group: Group, own: &DcsScope) -> DcsScope {
     let (formation, _) = own.base.rsplit_once('/').unwrap_or_default();
     DcsScope { base: format!("{formation}/{group}"), name: MemberName::new(""), timeouts: own.timeouts }
-}
-
-fn is_running_leader(report: &Report) -> bool {
-    report.is_locked(tamada_net::clock::mono()) && report.role == Role::Primary && report.state == State::Running
-}
-
-pub fn accepts_writes(report: &Report) -> bool {
-    let live = report.postgres.as_ref().and_then(|facts| facts.probe.live());
-    is_running_leader(report) && live.is_some_and(|live| live.is_primary())
 }

@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use crate::event::{Event, Kind};
-use crate::member::{DCS_TIMEOUT, LocalMember, accepts_writes};
+use crate::member::{DCS_TIMEOUT, LocalMember};
 use crate::status::Topic;
 
 /// The coordinator reads the DCS before it answers.
@@ -80,7 +80,8 @@ impl Shared {
             let ended = *stops.borrow_and_update();
             let is_back = |report: &Report| {
                 let probe = report.postgres.as_ref().zip(ended);
-                accepts_writes(report) && probe.is_some_and(|(facts, ended)| facts.queried_at > ended)
+                report.probed_primary(tamada_net::clock::mono()).is_some()
+                    && probe.is_some_and(|(facts, ended)| facts.queried_at > ended)
             };
             let as_primary = async {
                 self.member.until(is_back).await;

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::{Cluster, Mono, PostgresFacts, Probe, Process, Role, ScheduledRestart, State, SystemId, Tags, Wall};
+use crate::{Cluster, Live, Mono, PostgresFacts, Probe, Process, Role, ScheduledRestart, State, SystemId, Tags, Wall};
 
 /// A snapshot of the member's state. Readers need neither PostgreSQL nor the DCS.
 #[derive(Clone, PartialEq, Debug)]
@@ -134,6 +134,17 @@ impl Report {
     /// Whether this member's own lease is valid at `now`.
     pub fn is_locked(&self, now: Mono) -> bool {
         self.lease_until.is_some_and(|until| now < until)
+    }
+
+    /// Whether this member is the working primary: it has the lease, and PostgreSQL runs as a primary. A probe that times
+    /// out, as under the load of a backup, does not end that.
+    pub fn is_working_primary(&self, now: Mono) -> bool {
+        self.is_locked(now) && self.role == Role::Primary && self.state == State::Running
+    }
+
+    /// The working primary's last probe, if that has found it accepting writes.
+    pub fn probed_primary(&self, now: Mono) -> Option<&Live> {
+        self.postgres.as_ref()?.probe.live().filter(|live| live.is_primary() && self.is_working_primary(now))
     }
 
     /// Whether the view of the cluster is younger than `ttl` at `now`.

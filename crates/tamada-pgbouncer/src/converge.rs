@@ -115,9 +115,8 @@ pub(crate) async fn takes_writes(inputs: &Inputs, since: Mono) {
 }
 
 fn is_writable(report: &Report, since: Mono) -> bool {
-    let facts = report.postgres.as_ref().filter(|facts| facts.observed_at >= since);
-    report.is_locked(clock::now().mono)
-        && facts.and_then(|facts| facts.probe.live()).is_some_and(|live| live.is_primary())
+    report.probed_primary(clock::mono()).is_some()
+        && report.postgres.as_ref().is_some_and(|facts| facts.observed_at >= since)
 }
 
 /// Waits until a member other than `former` has been the primary for [`PRIMARY_TIMEOUT`].

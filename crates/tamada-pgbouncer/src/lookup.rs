@@ -36,8 +36,7 @@ fn wanted(layers: &Layers) -> Option<BTreeMap<String, Secret>> {
 
 /// Identifies the run of this member's primary, while it has the leader lock.
 fn primary(report: &Report) -> Option<Wall> {
-    let live = report.postgres.as_ref()?.probe.live()?;
-    (live.is_primary() && report.is_locked(clock::now().mono)).then_some(live.postmaster_start_time)
+    report.probed_primary(clock::mono()).map(|live| live.postmaster_start_time)
 }
 
 /// Starts over after each promotion, restore or upgrade, because the data may then be older than the registrations.

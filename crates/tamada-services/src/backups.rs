@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_dcs::{AuxiliaryKey, WriteResult};
-use tamada_model::{AgentId, Cluster, KeyVersion, Mono, Report, Role, State, Versioned, WalPoint, Wall};
+use tamada_model::{AgentId, Cluster, KeyVersion, Mono, Report, Versioned, WalPoint, Wall};
 use tamada_net::clock;
 use tamada_process::runner::AbortOnDrop;
 use tamada_wire::backup_tasks::{BackupTasks, Task};
@@ -62,11 +62,6 @@ pub fn start(context: &Context, agent: AgentId) {
         attempts: BTreeMap::new(),
         checks: None,
     });
-}
-
-/// A probe that times out under the load of a backup changes neither the state nor the role.
-fn is_primary(report: &Report) -> bool {
-    report.is_locked(clock::now().mono) && report.state == State::Running && report.role == Role::Primary
 }
 
 /// The last checkpoint, if PostgreSQL has written it with `wal_level=minimal`.
@@ -135,7 +130,10 @@ impl Scheduler {
 
     fn start_or_stop_checks(&mut self, report: &Report, cluster: &Cluster) {
         let has_stanza = self.context.layers.borrow().checked.postgres.pgbackrest.is_some();
-        if !has_stanza || self.known.is_stanza_withheld() || !rules::may_run(Task::Incr, cluster, is_primary(report)) {
+        if !has_stanza
+            || self.known.is_stanza_withheld()
+            || !rules::may_run(Task::Incr, cluster, report.is_working_primary(clock::mono()))
+        {
             self.checks = None;
             return;
         }
@@ -169,7 +167,7 @@ impl Scheduler {
             cluster,
             name: &report.name,
             agent: self.agent,
-            is_primary: is_primary(report),
+            is_primary: report.is_working_primary(clock::mono()),
             awaits_restart: report.postgres.as_ref().is_some_and(|it| it.pending_restart.contains_key("archive_mode")),
             schedule,
             repository,

@@ -15,9 +15,9 @@ use tamada_wire::events::one_line;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
+use super::POLL_INTERVAL;
 use super::check::Checker;
 use super::rules::{self, End};
-use super::{POLL_INTERVAL, is_primary};
 use crate::Context;
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -103,7 +103,9 @@ impl Work {
         loop {
             let report = self.context.report();
             let cluster = report.cluster.as_ref().unwrap_or(&self.cluster);
-            if !rules::may_run(self.task, cluster, is_primary(&report)) || *self.context.shutdown.borrow() {
+            if !rules::may_run(self.task, cluster, report.is_working_primary(clock::mono()))
+                || *self.context.shutdown.borrow()
+            {
                 self.cancel.cancel();
             }
             sleep(POLL_INTERVAL).await;

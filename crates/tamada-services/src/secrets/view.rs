@@ -12,7 +12,7 @@ use crate::service::Input;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Server {
-    /// A primary with the leader lock. After a promotion, its roles may have older passwords. After a restore, they
+    /// The working primary. After a promotion, its roles may have older passwords. After a restore, they
     /// get the stored verifiers once they have been set.
     Leading {
         started: Wall,
@@ -38,7 +38,7 @@ impl View {
         let reserve = upgrade.filter(|it| it.held_reserve().is_some() || it.phase == UpgradePhase::RollingBack);
         let server = match report.postgres.as_ref().and_then(|facts| facts.probe.live()) {
             Some(live) if !live.is_primary() => Server::Standby,
-            Some(live) if report.is_locked(clock::now().mono) && !postgres.has_restored_roles() => {
+            Some(live) if report.is_working_primary(clock::mono()) && !postgres.has_restored_roles() => {
                 Server::Leading { started: live.postmaster_start_time }
             }
             None if reserve.is_some_and(|it| it.reserve.as_ref() == Some(&report.name)) => Server::Reserve,
