@@ -1254,6 +1254,7 @@ components:
         unapplied: {$ref: "#/components/schemas/Strings"}
         secrets: {$ref: "#/components/schemas/Object"}
         stalled_step: {type: [string, "null"]}
+        services: {type: array, items: {$ref: "#/components/schemas/Object"}}
         server: {$ref: "#/components/schemas/Object"}
         host: {$ref: "#/components/schemas/Object"}
         routing: {$ref: "#/components/schemas/Object"}

@@ -22,7 +22,10 @@ use tamada_model::{Member, MemberName, Mono, PostgresConfig, Report, Unverified}
 use tamada_net::clock;
 use tamada_pgbouncer::PgBouncers;
 use tamada_postgres::{Postgres, Upkeep};
-use tamada_wire::diagnostics::{Diagnostics, Host, Peer, SecretsStatus, Server, Setting, Settings, Slot};
+use tamada_process::runner::Runner;
+use tamada_wire::diagnostics::{
+    Diagnostics, Host, Peer, SecretsStatus, Server, ServiceStatus, Setting, Settings, Slot,
+};
 use tamada_wire::events::{Event, EventList, Kind};
 use tokio::net::TcpStream;
 use tokio::sync::{Mutex, watch};
@@ -45,6 +48,7 @@ pub type DebianClusters = fn(&PostgresConfig) -> Vec<String>;
 pub struct Collector {
     postgres: Postgres,
     client: Client,
+    runner: Runner,
     layers: watch::Receiver<Arc<Layers>>,
     rejected_reload: watch::Receiver<Option<String>>,
     secrets: watch::Receiver<SecretsStatus>,
@@ -70,6 +74,7 @@ impl Collector {
         Self {
             postgres: context.postgres.clone(),
             client: context.client.clone(),
+            runner: context.runner.clone(),
             layers: context.layers.clone(),
             rejected_reload,
             secrets,
@@ -116,6 +121,7 @@ impl Collector {
             exposure::hide_paths(host);
         }
         collected.secrets = Some(self.secrets.borrow().clone());
+        collected.services = services(&self.runner, may_write);
         json!(Diagnostics { received_at: received.wall, sent_at: clock::now().wall, restricted, ..collected })
     }
 
@@ -157,6 +163,7 @@ impl Collector {
             guard: report.guard.map(|guard| guard.text().to_owned()),
             unapplied: unapplied.map(|(name, reason)| format!("{name}: {reason}")).collect(),
             secrets: None,
+            services: Vec::new(),
             stalled_step: waits.into_iter().flatten().find(|waiting| waiting.is_stalled()).map(ToString::to_string),
             server,
             host,
@@ -195,6 +202,19 @@ impl Collector {
         let (rest_error, postgres_error) = tokio::join!(rest, postgres);
         Peer { member: name.to_string(), rest_error, postgres_error }
     }
+}
+
+pub fn services(runner: &Runner, with_problems: bool) -> Vec<ServiceStatus> {
+    let statuses = runner.statuses().into_iter().map(|(name, status)| ServiceStatus {
+        name: name.to_owned(),
+        failures: status.failures,
+        seconds_since_failure: status.last_failure.map(|since| since.time().as_secs()),
+        has_stopped: status.has_stopped,
+        seconds_since_round: status.last_round.map(|since| since.time().as_secs()),
+        overdue_round_seconds: status.overdue_round().map(|time| time.as_secs()),
+        problems: if with_problems { status.problems } else { Vec::new() },
+    });
+    statuses.collect()
 }
 
 fn server(

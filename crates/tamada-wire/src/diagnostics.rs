@@ -37,6 +37,9 @@ pub struct Diagnostics {
     pub secrets: Option<SecretsStatus>,
     /// What a step that makes no progress waits for, as in `why`.
     pub stalled_step: Option<String>,
+    /// Empty from an older agent.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub services: Vec<ServiceStatus>,
     #[serde(with = "or_error")]
     pub server: Result<Server, String>,
     #[serde(with = "or_error")]
@@ -54,6 +57,23 @@ pub struct Peer {
     pub rest_error: Option<String>,
     /// Also `None` if that member's PostgreSQL is not expected to run.
     pub postgres_error: Option<String>,
+}
+
+/// One of the agent's lasting tasks.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+pub struct ServiceStatus {
+    pub name: String,
+    /// Since the agent started. Each is a bug.
+    pub failures: u32,
+    pub seconds_since_failure: Option<u64>,
+    /// It has failed, and is not restarted.
+    pub has_stopped: bool,
+    /// Since the end of its last round. `None` for one that does not work in rounds.
+    pub seconds_since_round: Option<u64>,
+    /// How long the present round has lasted, if that is too long.
+    pub overdue_round_seconds: Option<u64>,
+    /// What its last round failed to do. Only for callers that may write, because the texts may name files.
+    pub problems: Vec<String>,
 }
 
 /// How far a member has applied the cluster's secrets. It contains none of them.

@@ -12,6 +12,7 @@ mod logins;
 mod members;
 mod routing;
 mod secrets;
+mod services;
 mod sites;
 mod stanza;
 #[cfg(test)]

@@ -78,6 +78,8 @@ codes! {
     ConnectionNameConflict = "connection-name-conflict",
     ReplayPaused = "replay-paused",
     StepStalled = "step-stalled",
+    ServiceFailed = "service-failed",
+    ServiceOverdue = "service-overdue",
     NeedsAttention = "needs-attention",
     Pitr = "pitr",
     Upgrade = "upgrade",

@@ -1,6 +1,7 @@
 //! `tamadactl doctor` and `show-config --effective` on running clusters.
 
 mod minor_upgrade;
+mod services;
 mod trials;
 
 use std::collections::BTreeSet;

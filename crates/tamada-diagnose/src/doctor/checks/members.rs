@@ -56,6 +56,7 @@ pub fn states(input: &Input<'_>, findings: &mut Findings) -> String {
     if !keys.is_unlocked() && keys.active_pitr().is_none() {
         input.cluster.members.iter().for_each(|member| own_warning(input, member, findings));
     }
+    super::services::services(input, findings);
     let leader = keys.leader_name().map(ToString::to_string).unwrap_or_default();
     format!("{leader} is the leader, and every member is running ({} in all)", keys.members.len())
 }

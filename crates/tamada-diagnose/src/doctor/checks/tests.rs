@@ -48,6 +48,7 @@ fn member(name: &str) -> MemberFacts {
         unapplied: Vec::new(),
         secrets: None,
         stalled_step: None,
+        services: Vec::new(),
         server: Ok(Server {
             archives: name == "a",
             failed_archive: None,
@@ -385,6 +386,21 @@ fn the_roles_must_match_the_leader_lock() {
     let stalled = findings(|case| case.diagnosed(1).facts.stalled_step = Some("archiving has waited".to_owned()));
     assert_eq!(stalled, ["warning step-stalled"]);
     assert_eq!(findings(|case| case.status(1).body["stuck"] = json!("no WAL")), ["warning not-streaming"]);
+}
+
+#[test]
+fn a_service_that_was_restarted_is_reported_for_an_hour_and_one_that_has_stopped_for_good() {
+    use tamada_wire::diagnostics::ServiceStatus;
+    let with = |service: ServiceStatus| findings(|case| case.diagnosed(1).facts.services = vec![service]);
+    let failed = |seconds| ServiceStatus { failures: 1, seconds_since_failure: Some(seconds), ..Default::default() };
+    assert_eq!(with(failed(3599)), ["warning service-failed"]);
+    assert_eq!(with(failed(3600)), NONE);
+    assert_eq!(with(ServiceStatus { has_stopped: true, ..failed(86_400) }), ["warning service-failed"]);
+    assert_eq!(
+        with(ServiceStatus { overdue_round_seconds: Some(600), ..Default::default() }),
+        ["warning service-overdue"]
+    );
+    assert_eq!(with(ServiceStatus { seconds_since_round: Some(86_400), ..Default::default() }), NONE, "it is idle");
 }
 
 #[test]
