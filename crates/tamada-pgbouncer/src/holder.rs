@@ -66,6 +66,7 @@ async fn hold_all(plan: Plan) -> io::Result<()> {
         }
         from_agent.send_replace(Command::Resume);
     })?;
+    // Ends with the holder, which is a process of its own.
     tokio::spawn(async move {
         // The timeout and the signal have the same effect.
         let _ = tokio::time::timeout(plan.max_pause, terminate.recv()).await;

@@ -140,6 +140,7 @@ impl EmbeddedNode {
     fn log_failure(&self) {
         let Some(voter) = &self.voter else { return };
         let ended = voter.ended();
+        // Ends when it has logged that the voter, which has a thread of its own, has failed.
         tokio::spawn(async move {
             let reason = failure(ended).await;
             tracing::error!(

@@ -48,6 +48,7 @@ pub fn classify(job: &Job, me: &MemberName, cluster: &Cluster, is_shutting_down:
 pub fn announce(handle: &mut JobHandle, postgres: Postgres, reports: watch::Sender<Arc<Report>>) {
     handle.stop_notice = ROUTER_NOTICE;
     let mut progress = handle.progress.subscribe();
+    // Ends with the job, at the latest.
     tokio::spawn(async move {
         while progress.changed().await.is_ok() {
             if matches!(*progress.borrow(), JobProgress::Working(State::Stopping | State::Restarting)) {

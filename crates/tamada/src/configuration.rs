@@ -284,6 +284,7 @@ impl Configuration {
     pub fn save_cache(&self) {
         static WRITER: LazyLock<ThreadLimit> = LazyLock::new(|| ThreadLimit::new(1));
         let (file, layers) = (self.cache_file(), self.layers());
+        // Ends with the write.
         tokio::spawn(async move {
             let path = file.clone();
             let write = move || {

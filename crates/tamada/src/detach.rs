@@ -12,6 +12,7 @@ pub async fn await_or_detach<T: Send + 'static>(
     limit: Duration,
     work: impl Future<Output = T> + Send + 'static,
 ) -> Option<T> {
+    // Ends with the work, however late.
     match timeout(limit, tokio::spawn(work)).await.ok()? {
         Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
         result => result.ok(),

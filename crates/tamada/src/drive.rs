@@ -190,6 +190,7 @@ impl Driver {
         let is_leader = self.executor.cluster.leader_name() == Some(&self.executor.name);
         let Some(config) = self.configuration.to_store().filter(|_| is_leader).cloned() else { return };
         let (store, timeout) = (self.executor.dcs.clone(), self.agent.settings().retry_timeout);
+        // Ends with the write.
         tokio::spawn(async move { store.set_config(&config.value, Some(&config.version), timeout).await });
     }
 
@@ -247,6 +248,7 @@ impl Driver {
         let config = self.configuration.checked().postgres.clone();
         let reconfigured = self.executor.postgres.reconfigure(config, force == Force::Yes);
         let events = self.executor.events.clone();
+        // Ends when the files are written.
         tokio::spawn(async move {
             reconfigured.await;
             let _ = events.send(Event::Wake).await;
@@ -270,6 +272,7 @@ impl Driver {
             Request::Upgrade(request) => {
                 let (store, settings) = (self.executor.dcs.clone(), self.agent.settings().clone());
                 let dcs = self.configuration.checked().dcs.clone();
+                // Ends with the request.
                 tokio::spawn(async move {
                     reply_to.send(operation_requests::upgrade(&*store, &dcs, &request, &settings).await)
                 });
@@ -277,7 +280,7 @@ impl Driver {
             }
             Request::Pitr(request) => {
                 let (store, settings) = (self.executor.dcs.clone(), self.agent.settings().clone());
-                // The client may have disconnected; the write stands.
+                // Ends with the request. The client may have disconnected; the write stands.
                 tokio::spawn(
                     async move { reply_to.send(operation_requests::pitr(&*store, &request, &settings).await) },
                 );
@@ -287,6 +290,7 @@ impl Driver {
                 let (store, events) = (self.executor.dcs.clone(), self.executor.events.clone());
                 let timeout = self.agent.settings().retry_timeout;
                 let dcs = self.configuration.checked().dcs.name();
+                // Ends with the request.
                 tokio::spawn(async move {
                     if let Some(reply) = dcs_requests::write(&*store, dcs, &request, timeout).await {
                         // The client may have disconnected; the write stands.

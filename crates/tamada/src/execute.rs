@@ -152,6 +152,7 @@ impl Executor {
     }
 
     fn spawn(&self, work: impl Future<Output = Event> + Send + 'static) {
+        // Ends with the effect. A panic ends the agent.
         tokio::spawn(send_result(self.events.clone(), self.panicked.clone(), work));
     }
 
@@ -225,8 +226,8 @@ impl Executor {
 
     fn follow_progress(&self, id: JobId, mut progress: watch::Receiver<JobProgress>, ends_postgres: bool) {
         let (events, watchdog) = (self.events.clone(), self.watchdog.clone());
+        // Ends when the job drops its sender.
         tokio::spawn(async move {
-            // Ends when the job drops its sender.
             while progress.changed().await.is_ok() {
                 let progress = *progress.borrow_and_update();
                 if ends_postgres && !matches!(progress, JobProgress::Working(_)) {

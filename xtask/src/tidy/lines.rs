@@ -18,6 +18,11 @@ const CLOCKS: [&str; 5] = ["Instant::now", "SystemTime::now", "Timestamp::now", 
 /// The files of `tamadactl` that may sleep: its one way to wait, the retries of the DCS, and the watch options.
 const CTL_SLEEPERS: [&str; 3] = ["follower.rs", "context.rs", "watch.rs"];
 const SLEEPS: [&str; 4] = ["sleep(", "sleep_until(", "time::interval", "interval_at("];
+/// The agent's own crates, whose lasting tasks belong to its runner.
+const SUPERVISED: [&str; 5] = ["tamada", "tamada-citus", "tamada-fence", "tamada-pgbouncer", "tamada-services"];
+const SPAWNS: [&str; 5] = ["tokio::spawn(", "task::spawn(", "runtime.spawn(", "tasks.spawn(", "JoinSet::from_iter("];
+/// Begins the comment above the spawn of a task that does not last.
+const BRIEF_TASK: &str = "// Ends ";
 
 pub fn check(tree: &Tree) -> Vec<Violation> {
     let files = tree.files("crates/", ".rs").flat_map(|(path, text)| forbidden_text(path, text));
@@ -28,8 +33,12 @@ pub fn check(tree: &Tree) -> Vec<Violation> {
 fn forbidden_text(path: &str, text: &str) -> Vec<Violation> {
     let mut violations = Vec::new();
     let mut may_read_clocks = ["/tests/", "/benches/", "/tests.rs", "/clock.rs"].iter().any(|part| path.contains(part));
+    let mut needs_runner =
+        SUPERVISED.iter().any(|name| path.starts_with(&format!("crates/{name}/src/"))) && !may_read_clocks;
+    let mut previous = "";
     for (index, line) in text.lines().enumerate() {
         may_read_clocks |= line == "mod tests {";
+        needs_runner &= line != "mod tests {";
         let (code, comment) = line.split_once("// ").or_else(|| line.split_once("//! ")).unwrap_or((line, ""));
         let mut forbid = |part: &str, words: &[&str], advice: &str| {
             let found = words.iter().filter(|word| part.contains(**word));
@@ -47,6 +56,10 @@ fn forbidden_text(path: &str, text: &str) -> Vec<Violation> {
         if path.strip_prefix("crates/tamada-ctl/src/").is_some_and(|file| !CTL_SLEEPERS.contains(&file)) {
             forbid(code, &SLEEPS, "a command waits with `Follower`, which has a limit and outlasts a DCS outage");
         }
+        if needs_runner && !previous.trim_start().starts_with(BRIEF_TASK) {
+            forbid(code, &SPAWNS, "use Runner::spawn, or say in a line above, `// Ends …`, what ends the task");
+        }
+        previous = line;
         if path.starts_with("crates/tamada-core/") {
             forbid(code, &["async fn", "async {", "async move", "async |"], "the core never waits");
         }
@@ -95,6 +108,18 @@ mod tests {
             assert_eq!(count("ctl/src/follower.rs", word), 0, "{word}");
             assert_eq!(count("x/src/lib.rs", word), 0, "{word}");
         }
+    }
+
+    #[test]
+    fn a_task_of_the_agent_is_supervised_or_says_what_ends_it() {
+        assert_eq!(count("services/src/lib.rs", "tokio::spawn(run());"), 1);
+        assert_eq!(
+            count("services/src/lib.rs", "// Ends with the request.\ntokio::spawn(a());\ntokio::spawn(b());"),
+            1
+        );
+        assert_eq!(count("services/src/lib.rs", "runner.spawn(NAME, state, run);"), 0);
+        assert_eq!(count("services/src/lib.rs", "mod tests {\ntokio::spawn(run());"), 0);
+        assert_eq!(count("raft/src/lib.rs", "tokio::spawn(run());"), 0);
     }
 
     #[test]

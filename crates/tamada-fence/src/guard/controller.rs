@@ -135,6 +135,7 @@ impl GuardController {
                 // Such an error is permanent, so this is retried only when the configuration changes.
                 let (reason, events) = (format!("its shared-memory file is unusable: {reason}"), self.events.clone());
                 tracing::error!("{}", no_guard_message(&reason));
+                // Ends when the event is queued.
                 tokio::spawn(async move { events.send(Event::Guard(GuardState::Failed(reason))).await });
             }
         }

@@ -38,6 +38,7 @@ impl<T: Clone + Send + Sync + 'static> Sampled<T> {
         }
         self.state.send_modify(|state| state.reading_since = Some(now));
         let sampled = self.clone();
+        // Ends with the reading.
         Some(tokio::spawn(async move {
             sampled.set(read.await);
             drop(turn);
