@@ -2,14 +2,13 @@
 //! it in their next HA cycle.
 
 use std::fmt::Display;
+use std::future::ready;
 use std::time::Duration;
 
-use tamada_dcs::{Dcs, WriteResult};
+use tamada_dcs::{Change, Dcs, UpdateError, key, update};
 use tamada_model::{Cluster, DcsConfig, Operation, PitrRequest, Reply, Settings, UpgradeRequest};
+use tamada_net::clock::Deadline;
 use tamada_wire::keys::{pitr_object, upgrade_object};
-
-/// A write conflicts with an agent's only when that completes a step, so a few attempts are enough.
-const ATTEMPTS: u32 = 10;
 
 pub async fn pitr(store: &dyn Dcs, request: &PitrRequest, settings: &Settings) -> Reply {
     let dry_run = matches!(request, PitrRequest::Start(start) if start.dry_run);
@@ -41,39 +40,37 @@ async fn write<Refusal: Display>(
     timeout: Duration,
     next: impl Fn(&Cluster) -> Result<Operation, Refusal>,
 ) -> Reply {
-    for _ in 0..ATTEMPTS {
-        let cluster = match store.read(timeout).await {
-            Ok(cluster) => cluster,
-            Err(error) => return Reply::text(503, format!("the DCS cannot be read: {error}")),
-        };
-        let operation = match next(&cluster) {
-            Ok(operation) => operation,
-            Err(refusal) => return Reply::text(409, refusal.to_string()),
-        };
-        let (body, name, phase) = match &operation {
-            Operation::Pitr(pitr) => {
-                let name = format!("point-in-time recovery of {} to {}", pitr.member, pitr.plan.target);
-                (pitr_object(pitr), name, pitr.phase.text())
-            }
-            Operation::Upgrade(upgrade) => {
-                (upgrade_object(upgrade), format!("major upgrade to {}", upgrade.plan.to), upgrade.phase.text())
-            }
-        };
-        if dry_run {
-            return Reply::json(200, body);
-        }
-        match store.set_operation(&operation, operation.version_in(&cluster), timeout).await {
-            WriteResult::Done(_) => {
-                tracing::warn!("{name}: a request has set the phase \"{phase}\"");
-                return Reply::json(200, body);
-            }
-            WriteResult::Conflict => {}
-            WriteResult::Indeterminate(reason) => {
-                return Reply::text(503, format!("the request may or may not have taken effect: {reason}"))
-                    .indeterminate();
-            }
-            WriteResult::Failed(error) => return Reply::text(503, format!("the DCS refused the write: {error}")),
+    let change = |cluster: Cluster| {
+        let operation = next(&cluster).map_err(|refusal| refusal.to_string());
+        ready(operation.map(|operation| match dry_run {
+            true => Change::Keep(operation),
+            false => Change::Write(operation.clone(), operation),
+        }))
+    };
+    match update(store, key::Operation, Deadline::after(timeout), change).await {
+        Ok(operation) => accepted(&operation, dry_run),
+        Err(UpdateError::Declined(refusal)) => Reply::text(409, refusal),
+        Err(UpdateError::Contended) => Reply::text(409, "the operation's key keeps changing; try again"),
+        Err(UpdateError::ReadFailed(error)) => Reply::text(503, format!("the DCS cannot be read: {error}")),
+        Err(UpdateError::WriteFailed(error)) => Reply::text(503, format!("the DCS refused the write: {error}")),
+        Err(UpdateError::Indeterminate(reason)) => {
+            Reply::text(503, format!("the request may or may not have taken effect: {reason}")).indeterminate()
         }
     }
-    Reply::text(409, "the operation's key keeps changing; try again")
+}
+
+fn accepted(operation: &Operation, dry_run: bool) -> Reply {
+    let (body, name, phase) = match operation {
+        Operation::Pitr(pitr) => {
+            let name = format!("point-in-time recovery of {} to {}", pitr.member, pitr.plan.target);
+            (pitr_object(pitr), name, pitr.phase.text())
+        }
+        Operation::Upgrade(upgrade) => {
+            (upgrade_object(upgrade), format!("major upgrade to {}", upgrade.plan.to), upgrade.phase.text())
+        }
+    };
+    if !dry_run {
+        tracing::warn!("{name}: a request has set the phase \"{phase}\"");
+    }
+    Reply::json(200, body)
 }

@@ -6,10 +6,10 @@ pub mod witness;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_dcs::{AuxiliaryKey, Dcs, WriteResult};
-use tamada_model::{Cluster, DcsConfig, Mono, Roster};
+use tamada_dcs::Dcs;
+use tamada_dcs::key::{self, Key};
+use tamada_model::{DcsConfig, Mono};
 use tamada_net::clock;
-use tamada_wire::keys::roster_json;
 
 use crate::Context;
 use crate::service::{Input, Round, Service, WriteProblem};
@@ -47,19 +47,13 @@ impl Service for Keeper {
             self.write_problem.clear();
             return Round::default();
         };
-        self.write_problem.update("roster", &write(&*self.dcs, cluster, roster, settings.retry_timeout).await);
+        let result = key::Roster.swap(&*self.dcs, cluster, roster, settings.retry_timeout).await;
+        self.write_problem.update("roster", &result);
         Round { problems: self.write_problem.list(), pause: WRITE_INTERVAL, ..Round::default() }
     }
 
     /// The known roster is only replaced whole. It stays, because it may have removals that the key has lost.
     fn recover(&mut self) {}
-}
-
-/// Replaces the roster of `cluster`, unless it has changed since.
-pub async fn write(dcs: &dyn Dcs, cluster: &Cluster, mut roster: Roster, timeout: Duration) -> WriteResult {
-    roster.generation = roster.generation.saturating_add(1);
-    let version = cluster.roster.as_ref().map(|key| &key.version);
-    dcs.set_auxiliary(AuxiliaryKey::Roster, roster_json(&roster), version, timeout).await
 }
 
 /// The configuration changes before the start: an empty node whose partners are all empty bootstraps a second store.

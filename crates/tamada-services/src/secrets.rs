@@ -12,7 +12,8 @@ use futures_util::future::join_all;
 use tamada_api::client::Client;
 use tamada_api::client::secrets::NoStatus;
 use tamada_config::secrets::{Entry, Keys, Name, SealError, Sealed, copy};
-use tamada_dcs::{AuxiliaryKey, Dcs, WriteResult};
+use tamada_dcs::key::{self, Key};
+use tamada_dcs::{Dcs, WriteResult};
 use tamada_model::MemberName;
 use tamada_postgres::{PgError, Postgres};
 use tamada_process::disk::{DiskError, ThreadLimit};
@@ -172,9 +173,8 @@ impl Keeper {
         if !has_changed {
             return Ok(());
         }
-        let version = view.cluster.secrets.as_ref().map(|key| &key.version);
         let limit = view.layers.checked.settings.retry_timeout;
-        match self.dcs.set_auxiliary(AuxiliaryKey::Secrets, sealed.text(), version, limit).await {
+        match key::Secrets.swap(&*self.dcs, &view.cluster, sealed.text(), limit).await {
             WriteResult::Done(_) => Ok(()),
             WriteResult::Conflict => Err(Pending::Dcs("it was changed concurrently".to_owned())),
             WriteResult::Indeterminate(reason) => Err(Pending::Dcs(reason)),

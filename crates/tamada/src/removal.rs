@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tamada_config::CheckedConfig;
 use tamada_core::rules::removal::due;
+use tamada_dcs::key::{self, Key};
 use tamada_dcs::{DcsError, WriteResult};
 use tamada_model::{CheckpointFirst, Cluster, Job, Removal, State, Stop, StopMode};
 use tamada_net::clock;
@@ -58,7 +59,7 @@ pub async fn admit(dcs: &OpenDcs, cluster: &Cluster, checked: &CheckedConfig) ->
     }
     let mut roster = key.value.clone();
     roster.admit(name, clock::now().wall);
-    match roster::write(&*dcs.store, cluster, roster, checked.settings.retry_timeout).await {
+    match key::Roster.swap(&*dcs.store, cluster, roster, checked.settings.retry_timeout).await {
         WriteResult::Done(_) => tracing::info!("joining as a new member under the name of the removed member {name}"),
         WriteResult::Conflict | WriteResult::Indeterminate(_) => {}
         WriteResult::Failed(error) => return Ok(Admission::Failed(error)),
