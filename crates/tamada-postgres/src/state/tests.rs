@@ -24,11 +24,12 @@ fn member() -> Postgres {
 
 fn remember(postgres: &Postgres) {
     postgres.0.server.with(|server| server.timeline = Some(Timeline::FIRST));
-    postgres.0.data.with(|data| data.system_id = SystemId::parse("7"));
+    postgres.0.data.with(|data| data.system_id = SystemId::parse("7000000000000000001"));
     postgres.0.bootstrap.with(|bootstrap| bootstrap.is_running = true);
     postgres.0.conf.with(|conf| conf.last_good.record.parameters.insert("port".into(), "5432".into()));
     postgres.0.lifecycle.with(|lifecycle| lifecycle.callback_called = true);
     postgres.0.has_unproven_clone.set(true);
+    assert_eq!(forgotten(postgres), [""; 0]);
 }
 
 fn forgotten(postgres: &Postgres) -> Vec<&'static str> {
