@@ -6,7 +6,7 @@ use tamada_config::CheckedConfig;
 use tamada_core::rules::removal::due;
 use tamada_dcs::key::{self, Key};
 use tamada_dcs::{DcsError, WriteResult};
-use tamada_model::{CheckpointFirst, Cluster, Job, Removal, State, Stop, StopMode};
+use tamada_model::{CheckpointFirst, Cluster, Job, MemberName, Removal, State, Stop, StopMode};
 use tamada_net::clock;
 use tamada_postgres::{JobHandle, Postgres, ProbeOptions, RunningServer};
 use tamada_services::dcs::OpenDcs;
@@ -39,15 +39,31 @@ pub enum Admission {
     Failed(DcsError),
 }
 
+/// Whether a removed member starts all the same, because the cluster still needs it.
+///
+/// An outdated `/sync` needs no empty host. That one would be cloned, leave when the key is rewritten, and then be refused
+/// for its new data.
+fn is_needed(cluster: &Cluster, name: &MemberName, has_data: bool) -> bool {
+    match !has_data && cluster.is_sync_outdated() {
+        true => cluster.leader_name() == Some(name),
+        false => due(cluster, name).is_none(),
+    }
+}
+
 /// A host without data ends the removal of its name.
 pub async fn admit(dcs: &OpenDcs, cluster: &Cluster, checked: &CheckedConfig) -> Result<Admission, FatalError> {
     let name = &checked.me.name;
-    let Some((removal, key)) = due(cluster, name).zip(cluster.roster.as_ref()) else { return Ok(Admission::Admitted) };
+    let Some((removal, key)) = cluster.removal(name).zip(cluster.roster.as_ref()) else {
+        return Ok(Admission::Admitted);
+    };
     let mut has_data =
         inspect(&checked.postgres.data_dir, |data_dir| data_dir.join("PG_VERSION").try_exists().unwrap_or(true))
             .await?;
     if let Some(node) = dcs.embedded.as_ref().filter(|_| !has_data) {
         has_data = node.client().status(TIMEOUT).await.is_ok_and(|own| Some(own.node) == removal.node_id);
+    }
+    if is_needed(cluster, name, has_data) {
+        return Ok(Admission::Admitted);
     }
     if has_data {
         log(removal, checked);
@@ -83,4 +99,22 @@ pub async fn stop_left_over(postgres: &Postgres, checked: &CheckedConfig) -> Res
         postgres.run(Job::Stop(stop), JobHandle::new(State::Stopping)).await;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+    use tamada_wire::fixture;
+
+    use super::*;
+
+    #[test]
+    fn an_outdated_sync_key_admits_a_removed_member_only_with_its_data() {
+        let roster = ("roster", json!({"removed": {"b": {"at": "2030-01-01T00:00:00Z"}}}));
+        let mut cluster = fixture::cluster(&[roster, ("sync", json!({"leader": "a", "sync_standby": "c"}))]);
+        let with_and_without_data = |cluster: &Cluster| [true, false].map(|it| is_needed(cluster, &"b".into(), it));
+        assert_eq!(with_and_without_data(&cluster), [false, false]);
+        cluster.outdated_sync = Some(cluster.sync_version());
+        assert_eq!(with_and_without_data(&cluster), [true, false]);
+    }
 }
