@@ -42,12 +42,14 @@ fn follows_on(etcd: &Etcd, command: &[&str], mut key: Value, [before, after]: [&
     etcd.put(&path(name), &key.to_string());
     let relay = Relay::start(port, etcd.port);
 
-    let (url, scope) = (format!("etcd3://127.0.0.1:{port}"), format!("outage-{name}"));
-    let words: Vec<String> = [&["-d", &url], command, &[&scope]].concat().into_iter().map(str::to_owned).collect();
+    // The command must not discover etcd's own address.
+    let config = format!("{{scope: outage-{name}, etcd3: {{host: '127.0.0.1:{port}', use_proxies: true}}}}");
+    let env = Env::new([("PATRONI_CONFIGURATION".to_owned(), config)]);
+    let words: Vec<String> = command.iter().map(|word| (*word).to_owned()).collect();
     let (sender, output) = mpsc::channel();
     let running = std::thread::spawn(move || {
         let console = Console::scripted(Box::new(Output(sender.clone())), Box::new(Output(sender)), &[]);
-        tamada_ctl::run(&words, "tamadactl", Env::new([("HOME".to_owned(), "/nonexistent".to_owned())]), console)
+        tamada_ctl::run(&words, "tamadactl", env, console)
     });
     let mut unread = String::new();
     let mut expect = |text: &str| {
