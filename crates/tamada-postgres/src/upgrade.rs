@@ -65,24 +65,6 @@ impl MajorUpgrade {
         Ok(())
     }
 
-    /// The first start of the new version has ended the old one. Its files must not stay in the tablespaces until the
-    /// upgrade is finalized: pg_rewind would copy over them, and so through their hard links.
-    pub(crate) fn remove_old_external_files(&self) {
-        if !self.seen.is_at(Exchanged) {
-            return;
-        }
-        let files = self.files.clone();
-        tokio::spawn(async move {
-            let remove = files.run(|config| match Marker::load(&config.data_dir)? {
-                Some(marker) if marker.local.stage == Exchanged => marker.remove_asides(),
-                Some(_) | None => Ok(()),
-            });
-            if let Err(error) = remove.await {
-                tracing::warn!("cannot remove the old version's WAL and tablespaces: {}", error.with_causes());
-            }
-        });
-    }
-
     async fn with_marker<T: Send + 'static>(
         &self,
         marker: &Marker,

@@ -1,7 +1,7 @@
 //! This member's `pg_hba.conf`: its hosts for `{members}`, its status, and the checks before a change.
 
 mod lockout;
-mod member_hosts;
+mod members;
 pub mod router;
 mod status;
 mod syntax;
@@ -13,7 +13,7 @@ use crate::guarded::Guarded;
 use crate::state::{ConfState, Lifecycle};
 use crate::supervisor::SharedConfig;
 use crate::tools::Tools;
-use member_hosts::MemberHosts;
+use members::MemberHosts;
 pub use status::{Objection, Status};
 pub use syntax::first_error;
 

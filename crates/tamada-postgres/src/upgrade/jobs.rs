@@ -7,7 +7,7 @@ use tamada_model::{JobEnd, Role, SystemId, UpgradeCheck, UpgradeJob, UpgradePlan
 use tamada_net::clock::{Deadline, mono};
 
 use super::marker::Marker;
-use super::{Step, refused};
+use super::{MajorUpgrade, Step, refused};
 use crate::inspect::{control, data_dir};
 use crate::job::Outcome;
 use crate::{JobHandle, PgError, Postgres, markers};
@@ -21,6 +21,26 @@ impl Postgres {
 
     pub async fn run_upgrade_task(&self, task: &UpgradeTask, handle: &JobHandle) -> Result<UpgradeCheck, PgError> {
         Step::new(self, handle).run_task(task).await
+    }
+}
+
+impl MajorUpgrade {
+    /// The first start of the new version has ended the old one. Its files must not stay in the tablespaces until the
+    /// upgrade is finalized: pg_rewind would copy over them, and so through their hard links.
+    pub(crate) fn remove_old_external_files(&self) {
+        if !self.seen.is_at(Exchanged) {
+            return;
+        }
+        let files = self.files.clone();
+        tokio::spawn(async move {
+            let remove = files.run(|config| match Marker::load(&config.data_dir)? {
+                Some(marker) if marker.local.stage == Exchanged => marker.remove_asides(),
+                Some(_) | None => Ok(()),
+            });
+            if let Err(error) = remove.await {
+                tracing::warn!("cannot remove the old version's WAL and tablespaces: {}", error.with_causes());
+            }
+        });
     }
 }
 
