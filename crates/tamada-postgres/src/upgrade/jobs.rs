@@ -144,6 +144,7 @@ impl<'s> Step<'s> {
             .await?;
         self.member.forget_data();
         self.member.0.conf.with(|conf| conf.forget_version());
+        self.member.0.has_unproven_clone.set(false);
         self.reread_data().await?;
         self.upgrade.enter_stage(&mut marker, Exchanged).await
     }
