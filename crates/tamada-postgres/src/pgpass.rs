@@ -47,7 +47,6 @@ pub(crate) fn has_any(path: &Path, passwords: &[Secret]) -> bool {
     passwords.iter().any(|password| text.contains(&format!(":{}\n", escape(password.expose()))))
 }
 
-/// libpq ignores a password file that the group or others can access.
 fn hosts(host: &str) -> Vec<String> {
     let mut hosts: Vec<String> = host.split(',').map(str::trim).filter(|h| !h.is_empty()).map(str::to_owned).collect();
     // libpq looks a socket up under the name `localhost` when the directory is its default one.
