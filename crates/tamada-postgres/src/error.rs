@@ -158,3 +158,38 @@ pub enum SetupError {
     #[error("cannot access {path:?} ({why}): check the permissions of the directories above it.")]
     CannotAccess { path: PathBuf, why: String },
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn assert_same_text<E: std::error::Error + Into<PgError> + 'static>(errors: impl IntoIterator<Item = E>) {
+        for error in errors {
+            let text = error_chain::chain(&error);
+            assert_eq!(error.into().with_causes(), text);
+        }
+    }
+
+    /// The variants are flat, so that one pattern matches a timeout of any origin. Their texts therefore exist twice.
+    #[test]
+    fn an_error_of_another_crate_keeps_its_text() {
+        let (at, why, cause) = (|| "db:5432".to_owned(), || "why".to_owned(), || io::Error::other("cause"));
+        let timeout = Duration::from_millis(1250);
+        assert_same_text([
+            ClientError::Unreachable { at: at(), why: why() },
+            ClientError::Rejecting { at: at(), why: why() },
+            ClientError::ConnectionFailed { at: at(), why: why() },
+            ClientError::TimedOut(timeout),
+            ClientError::Refused { sqlstate: "28000".to_owned(), message: why() },
+            ClientError::Invalid(why()),
+            ClientError::Thread(cause()),
+        ]);
+        assert_same_text([
+            ChildError::NotRun { tool: "initdb".to_owned(), source: cause() },
+            ChildError::TimedOut(timeout),
+            ChildError::Stalled(why()),
+            ChildError::Cancelled,
+        ]);
+        assert_same_text([DiskError::TimedOut(timeout), DiskError::Thread(cause()), DiskError::Cancelled]);
+    }
+}
