@@ -165,6 +165,7 @@ mod tests {
     const CONFIGURATION: &str = "{scope: main, name: a, etcd3: {host: '127.0.0.1:1'}, \
         restapi: {listen: '127.0.0.1:8008', connect_address: 'a:8008'}, \
         postgresql: {listen: '127.0.0.1:5432', connect_address: 'a:5432', data_dir: /nonexistent, \
+        pgpass: /nonexistent.pgpass, \
         authentication: {superuser: {username: postgres}, replication: {username: replicator}}}}";
 
     /// Its news are the changes of `pause` in the report, or of the configuration. It panics if there is a job.
