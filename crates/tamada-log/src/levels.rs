@@ -159,6 +159,8 @@ mod tests {
             ("patroni.dcs", "tamada_dcs_backends::kubernetes::lock", true),
             ("tamada_dcs", "tamada_dcs_backends::http::client", true),
             ("tamada_dcs.tree", "tamada_dcs::outage", true),
+            ("patroni.dcs", "tamada_dcs::name::duplicates", false),
+            ("tamada.name", "tamada_dcs::name::duplicates", true),
             ("patroni.dcs.etcd", "tamada_dcs_backends::etcd2::client", true),
             ("patroni.dcs.etcd", "tamada_dcs_backends::etcd3::client", true),
             ("patroni.dcs.consul", "tamada_dcs_backends::consul::service", true),

@@ -82,6 +82,7 @@ const RENAMED: &[(&str, &str)] = &[
 /// Modules that have moved, and the logger names under which configurations and log collectors know them. The first
 /// match applies.
 pub const MOVED: &[(&str, &str)] = &[
+    ("tamada.removal", "tamada.roster.removal"),
     ("tamada_dcs_backends.etcd3", "tamada_dcs.etcd"),
     ("tamada_dcs_backends.etcd_shared", "tamada_dcs_http.etcd"),
     ("tamada_dcs_backends.consul", "tamada_dcs_consul"),
@@ -90,6 +91,7 @@ pub const MOVED: &[(&str, &str)] = &[
     ("tamada_dcs_backends.kubernetes", "tamada_dcs_kubernetes"),
     ("tamada_dcs_backends.zookeeper", "tamada_dcs_zookeeper"),
     ("tamada_dcs_backends", "tamada_dcs"),
+    ("tamada_dcs.name", "tamada.name"),
     ("tamada_dcs", "tamada_dcs_port"),
     ("tamada_etcd_server", "tamada_etcd"),
     ("tamada_fence", "tamada"),

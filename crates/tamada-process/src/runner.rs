@@ -105,14 +105,14 @@ impl Runner {
         self.update(name, |status| status.round = Some((Stopwatch::start(), limit)));
     }
 
-    /// Logs each problem that the last round did not have.
-    pub fn end_round(&self, name: &'static str, problems: Vec<String>) {
+    /// Returns the problems that the last round did not have.
+    pub fn end_round(&self, name: &'static str, problems: Vec<String>) -> Vec<String> {
+        let mut new = problems.clone();
         self.update(name, |status| {
-            for problem in problems.iter().filter(|problem| !status.problems.contains(problem)) {
-                tracing::warn!("{problem}");
-            }
+            new.retain(|problem| !status.problems.contains(problem));
             (status.round, status.last_round, status.problems) = (None, Some(Stopwatch::start()), problems);
         });
+        new
     }
 
     /// Each task that has been spawned, by name.
@@ -206,6 +206,13 @@ mod tests {
         runner.spawn_once("test", async {}).await.unwrap();
         let status = &runner.statuses()["test"];
         assert_eq!((status.failures, status.has_stopped), (1, false));
+    }
+
+    #[test]
+    fn a_problem_is_new_once_for_as_long_as_it_lasts() {
+        let runner = Runner::default();
+        let new = |problems: &str| runner.end_round("test", problems.chars().map(String::from).collect()).concat();
+        assert_eq!(["a", "ab", "b", "ab"].map(new), ["a", "b", "", "a"]);
     }
 
     #[tokio::test(start_paused = true)]

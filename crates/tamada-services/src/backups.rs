@@ -91,6 +91,10 @@ impl Service for Scheduler {
     /// scheduler would start a second backup for a claim of this agent.
     fn recover(&mut self) {}
 
+    fn log(problem: &str) {
+        tracing::warn!("{problem}");
+    }
+
     fn woken(&self) -> impl Future<Output = ()> + Send {
         self.checker.has_news.notified()
     }

@@ -54,6 +54,10 @@ impl Service for Keeper {
 
     /// The known roster is only replaced whole. It stays, because it may have removals that the key has lost.
     fn recover(&mut self) {}
+
+    fn log(problem: &str) {
+        tracing::warn!("{problem}");
+    }
 }
 
 /// The configuration changes before the start: an empty node whose partners are all empty bootstraps a second store.

@@ -90,6 +90,10 @@ impl Service for Keeper {
     fn recover(&mut self) {
         self.view = None;
     }
+
+    fn log(problem: &str) {
+        tracing::warn!("{problem}");
+    }
 }
 
 impl Keeper {

@@ -38,6 +38,11 @@ pub trait Service: Send + 'static {
     /// Called after a panic. It drops what the round may have left half changed, and keeps what must not be forgotten.
     fn recover(&mut self);
 
+    /// A line's logger is the module that writes it, so a service that reports problems has this in its own.
+    fn log(problem: &str) {
+        tracing::warn!("{problem}");
+    }
+
     /// A further reason to wake up.
     fn woken(&self) -> impl Future<Output = ()> + Send {
         pending()
@@ -140,7 +145,7 @@ impl<S: Service> Rounds<S> {
     async fn round(&mut self, input: Input) -> (Option<Deadline>, u32) {
         self.runner.begin_round(S::NAME, S::LONGEST_ROUND);
         let Round { problems, next, pause } = self.service.round(&input).await;
-        self.runner.end_round(S::NAME, problems);
+        self.runner.end_round(S::NAME, problems).iter().for_each(|problem| S::log(problem));
         let (delay, retries) = match next {
             Next::OnNews => (None, 0),
             Next::Within(delay) => (Some(delay), 0),

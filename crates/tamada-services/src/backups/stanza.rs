@@ -108,6 +108,10 @@ impl Service for Keeper {
     fn recover(&mut self) {
         (self.duty, self.applied) = (None, None);
     }
+
+    fn log(problem: &str) {
+        tracing::warn!("{problem}");
+    }
 }
 
 impl Keeper {
