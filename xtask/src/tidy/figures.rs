@@ -47,12 +47,12 @@ fn test_modules((path, text): (&str, &str)) -> Vec<String> {
     names.map(|name| format!("{}/{name}", parent.unwrap_or(path))).collect()
 }
 
-/// rustfmt ends an item of the top level with a line that is not indented.
+/// Empty lines and comments do not count. rustfmt ends an item of the top level with a line that is not indented.
 fn lines_outside_tests(text: &str) -> usize {
     let (mut count, mut is_in_test) = (0, false);
     for line in text.lines() {
         is_in_test |= line == TEST_ONLY;
-        count += usize::from(!is_in_test);
+        count += usize::from(!is_in_test && !line.is_empty() && !line.trim_start().starts_with("//"));
         is_in_test &= line.starts_with(' ') || !line.ends_with(['}', ';']);
     }
     count
@@ -69,7 +69,7 @@ mod tests {
             ("crates/tamada-x/src/lib.rs", lib),
             ("crates/tamada-x/src/cases.rs", "1\n"),
             ("crates/tamada-x/src/cases/more.rs", "1\n"),
-            ("crates/tamada-x/src/cases_too.rs", "1\n2\n3\n"),
+            ("crates/tamada-x/src/cases_too.rs", "1\n\n// Why.\n2\n3\n"),
             ("crates/tamada-x/tests/it/main.rs", "#[test]\n#[ignore = \"make test-all\"]\n"),
             ("crates/tamada-sim/src/lib.rs", "1\n"),
         ]);
