@@ -16,23 +16,24 @@ pub enum Wait {
 /// The first owner of a stanza. Two clusters can both begin with it, so it displaces no other.
 const FIRST_TERM: u64 = 1;
 
-/// The claim with the owner's ID and term, if that record is this cluster's own from before the DCS was lost or restored:
-/// one of its `members` wrote it, on its present `history`. A successor on the same addresses has another history, and
-/// the original of a restored cluster an earlier one. `None` until the history is known.
+/// The claim with the owner's ID and term, if that record is this cluster's own, and its DCS was restored from before
+/// it: one of its `members` wrote it, on its present `history`. A successor on the same addresses has another history,
+/// and the original of a restored cluster an earlier one. `None` until the history is known.
+///
+/// A cluster without a term asks instead, because it may be a copy that was restored by hand on the same addresses.
 pub fn recognize(
     own: Ownership,
     records: &[ClusterRecord],
     members: &BTreeSet<String>,
     history: Option<&History>,
 ) -> Option<Ownership> {
-    let is_undecided = !own.withheld && own.rival.is_none();
-    let owner = ClusterRecord::owner(records).filter(|it| is_undecided && it.term > own.term);
+    let owner = ClusterRecord::owner(records).filter(|it| own.term > 0 && it.term > own.term);
     let Some((owner, theirs)) = owner.and_then(|it| Some((it, it.history.as_ref()?))) else { return Some(own) };
     let earlier = records.iter().find(|record| record.id == own.id).and_then(|record| record.history.as_ref());
     let is_own = members.contains(&owner.leader)
         && earlier.is_none_or(|earlier| continues(theirs, earlier))
         && continues(history?, theirs);
-    Some(if is_own { Ownership { id: owner.id.clone(), term: owner.term, take_over: false, ..own } } else { own })
+    Some(if is_own { Ownership { id: owner.id.clone(), term: owner.term, ..own } } else { own })
 }
 
 fn continues(later: &History, earlier: &History) -> bool {
@@ -138,13 +139,12 @@ mod tests {
         let records = [on("m", 1, &[1]), on("later", 2, &[1, 2])];
         let resumed = Ownership { id: "later".to_owned(), ..own(2, false) };
         assert_eq!(recognize(own(1, false), &records, &members, Some(&ours)), Some(resumed), "a restored DCS");
-        assert_eq!(id(own(0, false), &records[1..]), "later", "a lost DCS");
         assert_eq!(recognize(own(1, false), &records, &members, None), None);
 
-        assert_eq!(id(own(0, true), &records[1..]), "m", "a drill on the same addresses");
+        assert_eq!(id(own(0, false), &records[1..]), "m", "a copy on the same addresses");
         assert_eq!(id(own(1, false), &[on("successor", 2, &[1, 2, 23])]), "m");
         assert_eq!(id(own(2, false), &[on("m", 2, &[1, 2, 3]), on("original", 3, &[1, 2])]), "m");
-        assert_eq!(id(own(0, false), &[ClusterRecord { leader: "other site".to_owned(), ..on("a", 1, &[1]) }]), "m");
+        assert_eq!(id(own(1, false), &[ClusterRecord { leader: "other site".to_owned(), ..on("a", 2, &[1]) }]), "m");
     }
 
     #[test]
