@@ -272,3 +272,11 @@ impl Drop for Watch {
         }
     }
 }
+
+/// A process that has done nothing.
+#[cfg(test)]
+fn titled(pid: i32, parent: i32, title: &str) -> Activity {
+    let mut process = Activity::default();
+    (process.pid, process.parent, process.title) = (pid, parent, title.to_owned());
+    process
+}

@@ -176,13 +176,6 @@ impl fmt::Display for Activity {
     }
 }
 
-impl Activity {
-    /// A process that has done nothing, for the tests of what judges the samples.
-    pub fn titled(pid: i32, parent: i32, title: &str) -> Self {
-        Self { pid, parent, title: title.to_owned(), ..Self::default() }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -205,7 +198,7 @@ mod tests {
     #[test]
     fn one_long_fsync_on_a_working_data_disk_is_work_and_a_wait_for_another_mount_is_not() {
         let has_worked = |title| {
-            let before = Activity { state: 'D', ..Activity::titled(2, 1, title) };
+            let before = Activity { state: 'D', title: String::from(title), ..Activity::default() };
             let mut after = before.clone();
             after.count_disk_wait_as_work();
             after.has_worked(Some(&before), Duration::from_secs(60), Work::ServerIo)
@@ -217,7 +210,8 @@ mod tests {
 
     #[test]
     fn the_archiver_is_shown_with_its_file() {
-        let archiver = Activity::titled(7, 1, "postgres: main: archiver archiving 00000002.history");
+        let title = "postgres: main: archiver archiving 00000002.history".to_owned();
+        let archiver = Activity { pid: 7, title, ..Activity::default() };
         assert_eq!(archiver.to_string(), "archiver at file 00000002.history (pid 7)");
     }
 

@@ -262,10 +262,11 @@ fn obstacle(startup: &[Activity], is_slow: bool, wait_event: Option<&str>) -> Op
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::watch::titled;
 
     #[test]
     fn a_command_that_has_just_started_is_not_named() {
-        let startup = [Activity::titled(7, 1, "postgres: startup"), Activity::titled(9, 7, "scp a b")];
+        let startup = [titled(7, 1, "postgres: startup"), titled(9, 7, "scp a b")];
         let text = |is_slow| obstacle(&startup, is_slow, Some("RestoreCommand")).unwrap();
         assert_eq!(text(false), "startup (pid 7)");
         assert_eq!(text(true), "startup (pid 7), which runs scp (pid 9) as restore_command");

@@ -213,12 +213,13 @@ impl Obstacle {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::watch::titled;
 
     #[test]
     fn a_walsender_advances_as_long_as_it_opens_new_segments() {
         let mut reads = WalsenderReads::default();
         let mut advances = |(segment, megabytes): (&str, u64)| {
-            let mut walsender = Activity::titled(11, 1, "postgres: main: walsender cdc [local] START_REPLICATION");
+            let mut walsender = titled(11, 1, "postgres: main: walsender cdc [local] START_REPLICATION");
             walsender.open_files = segment.split_whitespace().map(PathBuf::from).collect();
             walsender.read = megabytes << 20;
             reads.observe(std::slice::from_ref(&walsender));
@@ -243,9 +244,9 @@ mod tests {
         ];
         let standbys = [(12, Lsn::new(0x1000)), (13, Lsn::new(0x9000))].into();
         let after = |exits: usize, state| {
-            let children = titles.iter().zip(10..).skip(exits).map(|(title, pid)| Activity::titled(pid, 1, title));
-            let mut server = vec![Activity::titled(1, 0, "/usr/bin/postgres -D /data")];
-            server.extend(children.chain([Activity::titled(20, 15, "sh -c scp")]));
+            let children = titles.iter().zip(10..).skip(exits).map(|(title, pid)| titled(pid, 1, title));
+            let mut server = vec![titled(1, 0, "/usr/bin/postgres -D /data")];
+            server.extend(children.chain([titled(20, 15, "sh -c scp")]));
             let found = obstacle(&server, state, &standbys);
             (found.wait, found.processes.iter().map(|process| process.pid).collect::<Vec<_>>())
         };
