@@ -21,4 +21,4 @@ pub use lock::interrupted;
 pub use port::{AuxiliaryKey, BoxFuture, Dcs, DcsError, Grant, LockResult, Renewal, WriteResult, citus_groups};
 pub use raw_key::RawKey;
 pub use tamada_dcs_lock::known::Reset;
-pub use update::{Change, UpdateError, update};
+pub use update::{Change, UPDATE_ATTEMPTS, UpdateError, update};

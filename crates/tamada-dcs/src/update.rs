@@ -9,7 +9,7 @@ use crate::key::Key;
 use crate::{Dcs, DcsError, WriteResult};
 
 /// Each conflict means that another writer has succeeded, and a key has few writers.
-const ATTEMPTS: u32 = 10;
+pub const UPDATE_ATTEMPTS: u32 = 10;
 /// The first conflict is retried at once, and each later one this much later than the one before.
 const BACKOFF_STEP: Duration = Duration::from_millis(20);
 
@@ -55,7 +55,7 @@ pub async fn update<K: Key, T, E, F: Future<Output = Result<Change<K::Value, T>,
     mut deadline: Deadline,
     mut change: impl FnMut(K::Read) -> F,
 ) -> Result<T, UpdateError<E>> {
-    for conflicts in 0..ATTEMPTS {
+    for conflicts in 0..UPDATE_ATTEMPTS {
         let read = key.read(dcs, deadline.left()).await.map_err(UpdateError::ReadFailed)?;
         let time_left = deadline.left();
         let (value, result) = match change(read.clone()).await.map_err(UpdateError::Declined)? {

@@ -5,10 +5,38 @@ use std::fmt::Display;
 use std::future::ready;
 use std::time::Duration;
 
-use tamada_dcs::{Change, Dcs, UpdateError, key, update};
+use tamada_dcs::key::{self, Key};
+use tamada_dcs::{BoxFuture, Change, Dcs, DcsError, UpdateError, WriteResult, update};
 use tamada_model::{Cluster, DcsConfig, Operation, PitrRequest, Reply, Settings, UpgradeRequest};
 use tamada_net::clock::Deadline;
 use tamada_wire::keys::{pitr_object, upgrade_object};
+
+/// A read and a write for each attempt of [`update`].
+const MOST_REQUESTS: u32 = 2 * tamada_dcs::UPDATE_ATTEMPTS;
+
+/// Gives each request to the DCS a timeout of its own, so that a slow read takes no time from the write.
+struct OperationKey {
+    timeout: Duration,
+}
+
+impl Key for OperationKey {
+    type Read = Cluster;
+    type Value = Operation;
+
+    fn read<'d>(&self, dcs: &'d dyn Dcs, left: Duration) -> BoxFuture<'d, Result<Cluster, DcsError>> {
+        key::Operation.read(dcs, left.min(self.timeout))
+    }
+
+    fn swap<'d>(
+        &self,
+        dcs: &'d dyn Dcs,
+        read: &Cluster,
+        value: Operation,
+        left: Duration,
+    ) -> BoxFuture<'d, WriteResult> {
+        key::Operation.swap(dcs, read, value, left.min(self.timeout))
+    }
+}
 
 pub async fn pitr(store: &dyn Dcs, request: &PitrRequest, settings: &Settings) -> Reply {
     let dry_run = matches!(request, PitrRequest::Start(start) if start.dry_run);
@@ -47,7 +75,7 @@ async fn write<Refusal: Display>(
             false => Change::Write(operation.clone(), operation),
         }))
     };
-    match update(store, key::Operation, Deadline::after(timeout), change).await {
+    match update(store, OperationKey { timeout }, Deadline::after(timeout * MOST_REQUESTS), change).await {
         Ok(operation) => accepted(&operation, dry_run),
         Err(UpdateError::Declined(refusal)) => Reply::text(409, refusal),
         Err(UpdateError::Contended) => Reply::text(409, "the operation's key keeps changing; try again"),
