@@ -54,6 +54,7 @@ async fn hold_all(plan: Plan) -> io::Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     let (commands, command) = watch::channel(Command::Inspect);
     let from_agent = commands.clone();
+    // Ends with the holder, or with its input.
     std::thread::Builder::new().spawn(move || {
         if let Some(names) = read_line().and_then(|line| serde_json::from_str(&line).ok()) {
             // An agent that was frozen may ask after `max_pause`.

@@ -67,7 +67,10 @@ impl Pause {
         let Some(config) = self.shared.config() else { return };
         let ((job_is_running, job_ended), (proceed, may_proceed)) = (oneshot::channel(), oneshot::channel());
         self.job_is_running = Some(job_is_running);
-        self.shared.inputs.runner.spawn_once("pgbouncer-pause", run(self.shared.clone(), config, proceed, job_ended));
+        self.shared
+            .inputs
+            .runner
+            .spawn_per_use("pgbouncer-pause", run(self.shared.clone(), config, proceed, job_ended));
         // The sender is only ever dropped.
         let _ = may_proceed.await;
     }

@@ -104,12 +104,15 @@ impl Queue {
         self.changed.notify_one();
         if !state.has_worker {
             state.has_worker = true;
-            tokio::spawn(Arc::clone(self).run_worker(postgres.clone()));
+            // The runner restarts a worker that panics, so `has_worker` stays true.
+            postgres.runner().spawn("callbacks", (Arc::clone(self), postgres.clone()), |(queue, postgres)| {
+                Box::pin(queue.run_worker(postgres))
+            });
         }
     }
 
     /// Runs until no event is waiting and no callback is running.
-    async fn run_worker(self: Arc<Self>, postgres: Postgres) {
+    async fn run_worker(&self, postgres: &Postgres) {
         let mut running: Option<(Child, Vec<String>)> = None;
         loop {
             if let Some(argv) = self.take() {

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tamada_model::{PgMajor, PostgresConfig, Role, State};
+use tamada_process::runner::Runner;
 use tamada_process::watched::ProcessHandle;
 use tokio::sync::{OwnedMutexGuard, watch};
 
@@ -47,6 +48,7 @@ pub(crate) struct Inner {
     upgrade: MajorUpgrade,
     pub stall: crate::stall::Checks,
     pub callbacks: Callbacks,
+    runner: Runner,
     pub watches: Arc<Watches>,
     pub kept_wal: crate::kept_wal::KeptWal,
     pub restore_planner: std::sync::OnceLock<crate::RestorePlanner>,
@@ -129,6 +131,11 @@ impl Postgres {
         config_lock.map(Arc::new).map_err(|_| crate::PgError::TimedOut(CONFIG_LOCK_TIMEOUT))
     }
 
+    /// Supervises the callbacks and the checks for stalls. The agent adds its own tasks, so that one runner knows all.
+    pub fn runner(&self) -> &Runner {
+        &self.0.runner
+    }
+
     pub(crate) fn new(config: PostgresConfig, major: PgMajor) -> Self {
         let (tools, markers) = (Tools::new(&config).of(major), Markers::new(&config.data_dir, &config.pgpass));
         let (config, data, postmaster) = (Guarded::new(Arc::new(config)), Guarded::default(), watch::Sender::new(None));
@@ -149,6 +156,7 @@ impl Postgres {
             hba,
             stall: Default::default(),
             callbacks: Callbacks::default(),
+            runner: Runner::default(),
             watches,
             kept_wal: Default::default(),
             restore_planner: Default::default(),

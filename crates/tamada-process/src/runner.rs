@@ -47,6 +47,14 @@ impl Status {
     }
 }
 
+/// When a task that has failed runs again.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Restart {
+    After(Duration),
+    AtNextUse,
+    Never,
+}
+
 /// Ends a task together with what it serves.
 pub struct AbortOnDrop(pub JoinHandle<()>);
 
@@ -76,7 +84,7 @@ impl Runner {
                 failures = if began.time() < LONGEST_RESTART { failures } else { 0 };
                 let delay = backoff(FIRST_RESTART, LONGEST_RESTART, failures);
                 failures = failures.saturating_add(1);
-                runner.record_failure(name, &cause, Some(delay));
+                runner.record_failure(name, &cause, Restart::After(delay));
                 tokio::time::sleep(delay).await;
             }
         };
@@ -85,19 +93,27 @@ impl Runner {
 
     /// For a task that cannot begin again. After a panic it counts as stopped, until another of its name is spawned.
     pub fn spawn_once(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
-        // An async block would hold the task twice: as its capture, and as what it awaits.
-        let (runner, task): (_, Work<'static>) = (self.clone(), Box::pin(task));
-        let supervised = async move {
-            if let Err(cause) = catch_panic(task).await {
-                runner.record_stop(name, &cause);
-            }
-        };
-        self.start(name, Box::pin(supervised))
+        self.start_unrepeated(name, Box::pin(task), Restart::Never)
+    }
+
+    /// For a task that serves one use, such as one backup. A panic is recorded, and the next use spawns another.
+    pub fn spawn_per_use(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
+        self.start_unrepeated(name, Box::pin(task), Restart::AtNextUse)
+    }
+
+    /// Like [`spawn_once`](Self::spawn_once), for the work of the calling thread.
+    pub fn run_once(&self, name: &'static str, work: impl FnOnce()) {
+        self.run(name, work, Restart::Never);
+    }
+
+    /// Like [`spawn_per_use`](Self::spawn_per_use), for the work of the calling thread. Returns `false` after a panic.
+    pub fn run_per_use(&self, name: &'static str, work: impl FnOnce()) -> bool {
+        self.run(name, work, Restart::AtNextUse)
     }
 
     /// For a task that finds that it cannot go on.
     pub fn record_stop(&self, name: &'static str, cause: &str) {
-        self.record_failure(name, cause, None);
+        self.record_failure(name, cause, Restart::Never);
     }
 
     /// The task is overdue if [`end_round`](Self::end_round) does not follow within `limit`. Nothing cancels the round.
@@ -115,7 +131,7 @@ impl Runner {
         new
     }
 
-    /// Each task that has been spawned, by name.
+    /// Each task that has been spawned or has failed, by name.
     pub fn statuses(&self) -> BTreeMap<&'static str, Status> {
         locked(&self.0).clone()
     }
@@ -126,13 +142,32 @@ impl Runner {
         tokio::spawn(task)
     }
 
-    fn record_failure(&self, name: &'static str, cause: &str, restart_in: Option<Duration>) {
-        let next =
-            restart_in.map_or("is not restarted".to_owned(), |delay| format!("restarts in {} s", delay.as_secs_f64()));
+    /// The task is boxed, or the async block would hold it twice: as its capture, and as what it awaits.
+    fn start_unrepeated(&self, name: &'static str, task: Work<'static>, restart: Restart) -> JoinHandle<()> {
+        let runner = self.clone();
+        let supervised = async move {
+            if let Err(cause) = catch_panic(task).await {
+                runner.record_failure(name, &cause, restart);
+            }
+        };
+        self.start(name, Box::pin(supervised))
+    }
+
+    fn run(&self, name: &'static str, work: impl FnOnce(), restart: Restart) -> bool {
+        let result = catch_unwind(AssertUnwindSafe(work));
+        result.map_err(|panic| self.record_failure(name, message(&*panic), restart)).is_ok()
+    }
+
+    fn record_failure(&self, name: &'static str, cause: &str, restart: Restart) {
+        let next = match restart {
+            Restart::After(delay) => format!("restarts in {} s", delay.as_secs_f64()),
+            Restart::AtNextUse => "restarts at its next use".to_owned(),
+            Restart::Never => "is not restarted".to_owned(),
+        };
         tracing::error!("the service {name} has failed, and {next}: {cause}; this is a bug, please report it");
         self.update(name, |status| {
             (status.failures, status.last_failure) = (status.failures.saturating_add(1), Some(Stopwatch::start()));
-            (status.round, status.has_stopped) = (None, restart_in.is_none());
+            (status.round, status.has_stopped) = (None, restart == Restart::Never);
         });
     }
 
@@ -206,6 +241,18 @@ mod tests {
         runner.spawn_once("test", async {}).await.unwrap();
         let status = &runner.statuses()["test"];
         assert_eq!((status.failures, status.has_stopped), (1, false));
+    }
+
+    #[tokio::test]
+    async fn what_the_next_use_starts_again_has_failed_but_not_stopped() {
+        let runner = Runner::default();
+        runner.spawn_per_use("task", async { panic!("on purpose") }).await.unwrap();
+        assert!(!runner.run_per_use("round", || panic!("on purpose")));
+        assert!(runner.run_per_use("round", || {}));
+        runner.run_once("thread", || panic!("on purpose"));
+        let statuses = runner.statuses();
+        let seen = ["task", "round", "thread"].map(|name| (statuses[name].failures, statuses[name].has_stopped));
+        assert_eq!(seen, [(1, false), (1, false), (1, true)]);
     }
 
     #[test]

@@ -185,6 +185,7 @@ impl Endpoint {
         let (started_tx, started_rx) = oneshot::channel();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| format!("raft.etcd_addr: {error}"))?;
+        // Ends when this handle is dropped.
         let thread = std::thread::Builder::new().name("etcd".into()).stack_size(512 * 1024);
         let serve = async move {
             match EtcdEndpoint::start(client, config).await.map_err(|error| error.to_string()) {

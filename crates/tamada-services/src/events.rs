@@ -75,6 +75,7 @@ impl Events {
         let entered = runtime.enter();
         context.runner.spawn_once("events", start_services(shared, agent));
         drop(entered);
+        // Ends with the agent. It only drives the runtime, whose tasks are supervised.
         let thread = std::thread::Builder::new().name("events".into());
         thread.spawn(move || runtime.block_on(std::future::pending::<()>()))?;
         Ok(events)

@@ -199,7 +199,7 @@ fn start_executor(
         layers: configuration.layers(),
         reports: reports.subscribe(),
         shutdown: shutdown.subscribe(),
-        runner: Runner::default(),
+        runner: postgres.runner().clone(),
     };
     let slots = slots::start(&context, &events);
     gather::watch_processes(&context, reports.clone(), &events);
@@ -212,7 +212,8 @@ fn start_executor(
         context.runner.clone(),
     );
     guard.set_mode(checked.settings.guard);
-    let watchdog = Watchdog::start(events.clone(), &checked.watchdog, &checked.settings).map_err(FatalError::new)?;
+    let watchdog = Watchdog::start(events.clone(), &checked.watchdog, &checked.settings, context.runner.clone())
+        .map_err(FatalError::new)?;
     let vips = Vips::new(&context, guard.addresses(), Opener::new(&checked.dcs, embedded.as_ref()));
     let pgbouncers = PgBouncers::start(tamada_pgbouncer::Inputs {
         name: checked.me.name.clone(),
@@ -329,6 +330,7 @@ fn serve_rest(
     let entered = runtime.enter();
     let served = runner.spawn_once("rest-api", server::serve_on(listener, config, handle));
     drop(entered);
+    // Ends with the supervised task.
     std::thread::Builder::new()
         .name("rest".into())
         // In an unoptimized build, the trial logins of `doctor` need more than 512 kB. Unused pages cost no memory.

@@ -46,7 +46,7 @@ enum Wakeup {
 impl Driver {
     pub async fn drive(mut self, mut signals: Signals) -> io::Result<Exit> {
         let timer = BootTimer::new()?;
-        let mut dcs_changed = self.executor.dcs.changed();
+        let (mut dcs_changed, mut is_watching) = (self.executor.dcs.changed(), true);
         let mut silent = self.executor.watched.silent();
         let mut next_request: RequestId = 1;
         loop {
@@ -60,7 +60,14 @@ impl Driver {
                 signal = signals.next() => Wakeup::Signal(signal),
                 Some(request) = self.requests.recv() => Wakeup::Request(request),
                 Some(handover) = self.restores.recv() => Wakeup::Restored(handover),
-                Ok(()) = dcs_changed.changed() => Wakeup::Event(Event::Wake),
+                changed = dcs_changed.changed(), if is_watching => {
+                    is_watching = changed.is_ok();
+                    if !is_watching {
+                        // From now on, only the regular HA cycles notice a change.
+                        self.executor.postgres.runner().record_stop("dcs-watch", "its task has ended");
+                    }
+                    Wakeup::Event(Event::Wake)
+                }
                 expired = timer.sleep_until(wake) => expired.map(|()| Wakeup::Event(Event::Tick))?,
             };
             let left = match wakeup {

@@ -20,7 +20,15 @@ const CTL_SLEEPERS: [&str; 3] = ["follower.rs", "context.rs", "watch.rs"];
 const SLEEPS: [&str; 4] = ["sleep(", "sleep_until(", "time::interval", "interval_at("];
 /// The agent's own crates, whose lasting tasks belong to its runner.
 const SUPERVISED: [&str; 5] = ["tamada", "tamada-citus", "tamada-fence", "tamada-pgbouncer", "tamada-services"];
-const SPAWNS: [&str; 5] = ["tokio::spawn(", "task::spawn(", "runtime.spawn(", "tasks.spawn(", "JoinSet::from_iter("];
+const SPAWNS: [&str; 7] = [
+    "tokio::spawn(",
+    "task::spawn(",
+    "runtime.spawn(",
+    "tasks.spawn(",
+    "JoinSet::from_iter(",
+    "thread::spawn(",
+    "thread::Builder",
+];
 /// Begins the comment above the spawn of a task that does not last.
 const BRIEF_TASK: &str = "// Ends ";
 
@@ -117,6 +125,9 @@ mod tests {
             count("services/src/lib.rs", "// Ends with the request.\ntokio::spawn(a());\ntokio::spawn(b());"),
             1
         );
+        assert_eq!(count("services/src/lib.rs", "std::thread::spawn(run);"), 1);
+        assert_eq!(count("services/src/lib.rs", "let thread = thread::Builder::new();\nthread.spawn(run);"), 1);
+        assert_eq!(count("services/src/lib.rs", "// Ends with the handle.\nthread::Builder::new().spawn(run);"), 0);
         assert_eq!(count("services/src/lib.rs", "runner.spawn(NAME, state, run);"), 0);
         assert_eq!(count("services/src/lib.rs", "mod tests {\ntokio::spawn(run());"), 0);
         assert_eq!(count("raft/src/lib.rs", "tokio::spawn(run());"), 0);

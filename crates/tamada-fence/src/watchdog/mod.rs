@@ -21,6 +21,7 @@ use std::time::Duration;
 use tamada_core::{Arm, Event, HeldLease, WatchdogState};
 use tamada_model::{Mono, Settings, WatchdogConfig, WatchdogMode};
 use tamada_net::clock;
+use tamada_process::runner::Runner;
 use tokio::sync::mpsc;
 
 use device::{Device, Disarm};
@@ -132,7 +133,12 @@ impl Times {
 
 impl Watchdog {
     /// With `mode: required`, reports to the core whether the device is usable before it returns.
-    pub fn start(events: mpsc::Sender<Event>, config: &WatchdogConfig, settings: &Settings) -> io::Result<Self> {
+    pub fn start(
+        events: mpsc::Sender<Event>,
+        config: &WatchdogConfig,
+        settings: &Settings,
+        runner: Runner,
+    ) -> io::Result<Self> {
         let mut worker = Worker {
             events,
             config: config.clone(),
@@ -146,8 +152,9 @@ impl Watchdog {
         };
         worker.report_state();
         let (commands, inbox) = channel();
+        // Ends with the last handle. It is not restarted after a panic, when the state of the device is unknown.
         let thread = std::thread::Builder::new().name("watchdog".into()).stack_size(256 * 1024);
-        thread.spawn(move || worker.run(&inbox))?;
+        thread.spawn(move || runner.run_once("watchdog", || worker.run(&inbox)))?;
         Ok(Self(commands))
     }
 

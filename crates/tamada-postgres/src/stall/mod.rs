@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use tamada_model::{Awaited, Live, Lsn, Mono, Overdue, Role};
 use tamada_net::clock::mono;
+use tamada_process::runner::Runner;
 
 use crate::Postgres;
 use crate::address::Protocol;
@@ -92,14 +93,22 @@ impl Checks {
         overdue.into_iter().chain(state.killed.overdue()).collect()
     }
 
-    fn start_thread(&self) -> Option<mpsc::SyncSender<Round>> {
+    fn start_thread(&self, runner: Runner) -> Option<mpsc::SyncSender<Round>> {
         let (rounds, inbox) = mpsc::sync_channel::<Round>(1);
-        let mut volumes = volumes::Volumes::new(self.disk.clone());
-        let mut auxiliary = processes::Auxiliary::new(self.stopped.clone());
+        let (disk, stopped) = (self.disk.clone(), self.stopped.clone());
         let run = move || {
-            for round in inbox {
-                volumes.check(round.data_dir.as_deref(), round.postmaster.is_some());
-                auxiliary.check(round.postmaster, round.is_primary);
+            let check_rounds = || {
+                let mut volumes = volumes::Volumes::new(disk.clone());
+                let mut auxiliary = processes::Auxiliary::new(stopped.clone());
+                for round in &inbox {
+                    volumes.check(round.data_dir.as_deref(), round.postmaster.is_some());
+                    auxiliary.check(round.postmaster, round.is_primary);
+                }
+            };
+            while !runner.run_per_use("stall-checks", check_rounds) {
+                // The check that has panicked would count as a stall.
+                disk.end();
+                stopped.end();
             }
         };
         let spawned = std::thread::Builder::new().name("stall".into()).stack_size(256 * 1024).spawn(run);
@@ -130,7 +139,7 @@ impl Postgres {
         let is_starting = matches!(self.state(), tamada_model::State::Starting | tamada_model::State::Restarting);
         let data_dir = (postmaster.is_some() || is_starting).then(|| self.data_dir());
         if state.rounds.is_none() && data_dir.is_some() {
-            state.rounds = checks.start_thread();
+            state.rounds = checks.start_thread(self.runner().clone());
         }
         if let Some(rounds) = &state.rounds {
             // The queue is full while a check hangs.

@@ -67,7 +67,7 @@ impl Attempt {
             verification: Default::default(),
         });
         let ((ended, end), own) = (watch::channel(None), work.clone());
-        context.runner.spawn_once("backup-task", async move {
+        context.runner.spawn_per_use("backup-task", async move {
             tokio::select! {
                 biased;
                 never = own.cancel_when_not_allowed() => match never {},

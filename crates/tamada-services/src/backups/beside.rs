@@ -48,7 +48,7 @@ impl Beside {
         let (postgres, runner) = (context.postgres.clone(), context.runner.clone());
         let beside = Self { postgres: postgres.clone(), runner: runner.clone(), task: Arc::default() };
         let mut task = beside.task.clone().try_lock_owned().expect("it was just created");
-        context.runner.spawn_once(NAME, async move {
+        context.runner.spawn_per_use(NAME, async move {
             let adopted = adopt(&postgres, &runner).await.map(|found| *task = found);
             drop(task);
             if let Err(error) = adopted.and(postgres.clean_up_verification().await) {
@@ -156,7 +156,7 @@ impl Task {
         let (published, receiver) = watch::channel(Some(working(&status, "starting")));
         let task = Self { cancel: CancelToken::default(), status: receiver };
         let cancel = task.cancel.clone();
-        runner.spawn_once(NAME, async move {
+        runner.spawn_per_use(NAME, async move {
             let ended = match Box::pin(keep(&mut copy, &status, source, &cancel, &published)).await {
                 Err(PgError::Cancelled) => Ok(()),
                 ended => ended,
@@ -172,8 +172,14 @@ impl Task {
         task
     }
 
+    /// A panic counts as a failure, so that the next request starts a new copy.
     fn status(&self) -> Option<CopyStatus> {
-        self.status.borrow().clone()
+        let is_gone = self.status.has_changed().is_err();
+        let mut status = self.status.borrow().clone()?;
+        if is_gone && !status.has_failed() {
+            status.state = CopyState::Failed { error: "its task has crashed; see the agent's log".to_owned() };
+        }
+        Some(status)
     }
 }
 

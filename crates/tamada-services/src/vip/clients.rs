@@ -83,6 +83,7 @@ impl Clients {
     pub fn start(keeper: Keeper, client: Client) -> io::Result<Self> {
         let ((_running, dropped), (hand_over, handed)) = (oneshot::channel(), mpsc::channel::<Runtime>());
         // The thread comes first, because dropping a runtime here would panic.
+        // Ends when this handle is dropped.
         let thread = std::thread::Builder::new().name(NAME.into()).stack_size(512 * 1024);
         thread.spawn(move || handed.recv().map(|runtime| runtime.block_on(dropped)))?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
