@@ -6,7 +6,7 @@ use tamada_config::CheckedConfig;
 use tamada_core::rules::removal::due;
 use tamada_dcs::key::{self, Key};
 use tamada_dcs::{DcsError, WriteResult};
-use tamada_model::{CheckpointFirst, Cluster, Job, MemberName, Removal, State, Stop, StopMode};
+use tamada_model::{CheckpointFirst, Cluster, Job, MemberName, Removal, Settings, State, Stop, StopMode};
 use tamada_net::clock;
 use tamada_postgres::{JobHandle, Postgres, ProbeOptions, RunningServer};
 use tamada_services::dcs::OpenDcs;
@@ -43,10 +43,10 @@ pub enum Admission {
 ///
 /// An outdated `/sync` needs no empty host. That one would be cloned, leave when the key is rewritten, and then be refused
 /// for its new data.
-fn is_needed(cluster: &Cluster, name: &MemberName, has_data: bool) -> bool {
+fn is_needed(settings: &Settings, cluster: &Cluster, name: &MemberName, has_data: bool) -> bool {
     match !has_data && cluster.is_sync_outdated() {
         true => cluster.leader_name() == Some(name),
-        false => due(cluster, name).is_none(),
+        false => due(settings, cluster, name).is_none(),
     }
 }
 
@@ -62,7 +62,7 @@ pub async fn admit(dcs: &OpenDcs, cluster: &Cluster, checked: &CheckedConfig) ->
     if let Some(node) = dcs.embedded.as_ref().filter(|_| !has_data) {
         has_data = node.client().status(TIMEOUT).await.is_ok_and(|own| Some(own.node) == removal.node_id);
     }
-    if is_needed(cluster, name, has_data) {
+    if is_needed(&checked.settings, cluster, name, has_data) {
         return Ok(Admission::Admitted);
     }
     if has_data {
@@ -104,6 +104,7 @@ pub async fn stop_left_over(postgres: &Postgres, checked: &CheckedConfig) -> Res
 #[cfg(test)]
 mod tests {
     use serde_json::json;
+    use tamada_model::SynchronousMode;
     use tamada_wire::fixture;
 
     use super::*;
@@ -112,7 +113,9 @@ mod tests {
     fn an_outdated_sync_key_admits_a_removed_member_only_with_its_data() {
         let roster = ("roster", json!({"removed": {"b": {"at": "2030-01-01T00:00:00Z"}}}));
         let mut cluster = fixture::cluster(&[roster, ("sync", json!({"leader": "a", "sync_standby": "c"}))]);
-        let with_and_without_data = |cluster: &Cluster| [true, false].map(|it| is_needed(cluster, &"b".into(), it));
+        let settings = Settings { synchronous_mode: SynchronousMode::On, ..Settings::default() };
+        let with_and_without_data =
+            |cluster: &Cluster| [true, false].map(|it| is_needed(&settings, cluster, &"b".into(), it));
         assert_eq!(with_and_without_data(&cluster), [false, false]);
         cluster.outdated_sync = Some(cluster.sync_version());
         assert_eq!(with_and_without_data(&cluster), [true, false]);

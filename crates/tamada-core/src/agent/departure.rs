@@ -60,7 +60,8 @@ impl Agent {
     }
 
     fn due_removal<'c>(&self, cluster: &'c Cluster) -> Option<&'c Removal> {
-        removal::due(cluster, &self.setup.me.name).filter(|removal| Some(removal.at) > self.state.joined_at)
+        removal::due(&self.setup.settings, cluster, &self.setup.me.name)
+            .filter(|removal| Some(removal.at) > self.state.joined_at)
     }
 
     /// `None` if the key is another agent's, or this one has never observed PostgreSQL.

@@ -277,7 +277,8 @@ impl World {
             AgentProcess::Starting(starting) if !starting.stopping => {}
             AgentProcess::Starting(_) | AgentProcess::Dead | AgentProcess::Up(_) => return,
         }
-        if removal::due(cluster, &self.members[host.0].setup.me.name).is_some() {
+        let setup = &self.members[host.0].setup;
+        if removal::due(&setup.settings, cluster, &setup.me.name).is_some() {
             self.retire(host, "is refused, because the member was removed");
         } else if self.script.has_agent_ids {
             self.read_configuration(host, cluster);

@@ -5,22 +5,24 @@
 
 use std::collections::BTreeSet;
 
-use tamada_model::{Cluster, Live, MemberName, PeerResponse, Role};
+use tamada_model::{Cluster, Live, MemberName, PeerResponse, Role, Settings};
 
 use crate::rules::synchronous;
+use crate::rules::synchronous::election::key_for_race;
 use crate::types::decision::{Fact, Ineligible};
 use crate::types::view::View;
 
+use super::Candidacy;
 use super::votes::{known_members, members_with_address, peer_queries, predates_race};
-use super::{Candidacy, Election};
 
 /// `None` if `/sync` can be trusted, or commits are asynchronous.
 pub fn check(view: &View<'_>, cluster: &Cluster) -> Option<Candidacy> {
-    applies(view, cluster).then(|| compare_with_all(view, cluster))
+    applies(view.settings, cluster).then(|| compare_with_all(view, cluster))
 }
 
-pub(super) fn applies(view: &View<'_>, cluster: &Cluster) -> bool {
-    cluster.is_sync_outdated() && (synchronous::is_on(view.settings) || Election::of(view, cluster).is_synchronous())
+/// Whether the race waits for every member.
+pub fn applies(settings: &Settings, cluster: &Cluster) -> bool {
+    cluster.is_sync_outdated() && (synchronous::is_on(settings) || key_for_race(settings, cluster).is_some())
 }
 
 /// Eligible only if every other member has answered as a standby that is not ahead.

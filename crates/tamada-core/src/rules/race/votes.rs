@@ -175,7 +175,7 @@ pub fn members_to_ask(view: &View<'_>, cluster: &Cluster, excluded: Option<&Memb
     // A requested candidate may ignore an unreachable leader, so it asks every member whether that leader is still
     // active. After a loss of DCS data, any other candidate needs the position of every member. A cycle has one round
     // of queries, so whichever check comes first asks them all.
-    let asks_all = if is_named(view, cluster) { is_unlisted } else { outdated_sync::applies(view, cluster) };
+    let asks_all = if is_named(view, cluster) { is_unlisted } else { outdated_sync::applies(view.settings, cluster) };
     members.retain(|name, member| {
         let is_relevant = election.counts(name)
             || is_unlisted && may_be_failsafe_leader(name)

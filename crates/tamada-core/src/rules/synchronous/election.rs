@@ -1,6 +1,6 @@
 //! The rules that `/sync` adds to the leader race in synchronous mode.
 
-use tamada_model::{Cluster, MemberName, SyncState, SynchronousMode};
+use tamada_model::{Cluster, MemberName, Settings, SyncState, SynchronousMode};
 
 use crate::types::decision::Ineligible;
 use crate::types::view::View;
@@ -15,16 +15,21 @@ pub struct SyncVoters<'c> {
 /// Returns `None` if `/sync` does not apply to the race.
 ///
 /// A key written for quorum commit is read as such even after the mode changed to `on`, because a listed standby may
-/// lack commits. If `/config` is missing, every member applies the key; members that disagree about the mode could
-/// otherwise defer to each other forever.
+/// lack commits.
 pub fn sync_voters<'c>(view: &View<'_>, cluster: &'c Cluster) -> Option<SyncVoters<'c>> {
     let by_quorum = super::mode(view.settings) == SynchronousMode::Quorum;
-    let is_mode_unknown = cluster.config.is_none() && view.settings.standby_cluster.is_none();
+    let sync = key_for_race(view.settings, cluster)?;
+    Some(SyncVoters { sync, by_quorum: by_quorum || sync.needs_votes() })
+}
+
+/// `/sync`, if it applies to the race. If `/config` is missing, every member applies it; members that disagree about
+/// the mode could otherwise defer to each other forever.
+pub fn key_for_race<'c>(settings: &Settings, cluster: &'c Cluster) -> Option<&'c SyncState> {
+    let is_mode_unknown = cluster.config.is_none() && settings.standby_cluster.is_none();
     // A leader on a quorum failsafe lease may not know that the mode has changed.
     let always_applies = |sync: &&SyncState| sync.binds_voters || is_mode_unknown && sync.leader.is_some();
     let binding = cluster.sync.as_ref().map(|sync| &sync.value).filter(always_applies);
-    let sync = super::active(view.settings, cluster).or(binding)?;
-    Some(SyncVoters { sync, by_quorum: by_quorum || sync.needs_votes() })
+    super::active(settings, cluster).or(binding)
 }
 
 impl SyncVoters<'_> {
