@@ -37,11 +37,13 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_model::{Cluster, Diagnosis, Member, Mono, Now, PostgresFacts, Request, Settings, SynchronousMode};
+use tamada_model::{
+    Cluster, Diagnosis, Member, Mono, Now, PostgresFacts, Request, Settings, SynchronousMode, WriteOutcome,
+};
 
 use crate::rules::synchronous;
 use crate::situations::decide;
-use crate::types::action::{DcsWrite, WriteOutcome};
+use crate::types::action::DcsWrite;
 use crate::types::decision::{Decision, Exit, Fact, Note, Reason, Step};
 use crate::types::lease::HeldLease;
 use crate::types::state::sync_proof::Proof;

@@ -32,7 +32,7 @@ pub use agent::{Agent, Arm, Effect, Event, ISOLATED_LEASE, JobId, LastKeyWrite, 
 pub use rules::pitr::requests::{PitrRefusal, next_pitr};
 pub use rules::upgrade::requests::{UpgradeRefusal, next_upgrade};
 pub use situations::classify::{Situation, situation};
-pub use types::action::{Command, DcsWrite, WriteOutcome};
+pub use types::action::{Command, DcsWrite};
 pub use types::decision::{
     Decision, Exit, Fact, Housekeeping, Ineligible, Note, NoteLevel, Reason, RewindResumes, Step, Verdict,
 };

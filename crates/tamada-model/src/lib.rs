@@ -42,6 +42,7 @@ pub mod units;
 pub mod upgrade;
 pub mod version;
 pub mod wait;
+pub mod write;
 
 pub use backup::*;
 pub use candidate::*;
@@ -76,3 +77,4 @@ pub use time::*;
 pub use upgrade::*;
 pub use version::*;
 pub use wait::*;
+pub use write::*;

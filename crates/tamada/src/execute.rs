@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::OptionFuture;
 use tamada_api::client::Client;
 use tamada_core::types::status_message::NO_ACTION;
-use tamada_core::{Command, DcsWrite, Effect, Event, Exit, JobId, Note, NoteLevel, RequestId, WriteOutcome};
+use tamada_core::{Command, DcsWrite, Effect, Event, Exit, JobId, Note, NoteLevel, RequestId};
 use tamada_dcs::name::Name;
 use tamada_dcs::name::duplicates::DuplicateLog;
 use tamada_dcs::{Dcs, Grant, Renewal, WriteResult};
@@ -16,7 +16,7 @@ use tamada_fence::guard::GuardController;
 use tamada_fence::watchdog::Watchdog;
 use tamada_model::{
     Cluster, FailoverRequest, Job, JobEnd, MemberName, Mono, Reply, Report, Role, Severity, SlotPlan, State,
-    UpgradeTask, Upstream,
+    UpgradeTask, Upstream, WriteOutcome,
 };
 use tamada_net::clock;
 use tamada_pgbouncer::PgBouncers;

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use tamada_model::{
     Cluster, Document, Job, JobEnd, LostLock, Me, Member, MemberName, Mono, PostgresFacts, Reply, Report, Request,
-    Settings, Severity, ShutdownPosition, State, Timeline, UpgradeCheck, UpgradeTask, WatchedHost,
+    Settings, Severity, ShutdownPosition, State, Timeline, UpgradeCheck, UpgradeTask, WatchedHost, WriteOutcome,
 };
 
-use crate::types::action::{Command, DcsWrite, WriteOutcome};
+use crate::types::action::{Command, DcsWrite};
 use crate::types::decision::{Exit, Fact, Note};
 use crate::types::fencing::{GuardState, WatchdogState};
 use crate::types::lease::HeldLease;

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use tamada_model::{
     CloneSource, Cluster, CopiedSlots, Job, JobEnd, Live, Mono, Now, Operation, PendingNames, PitrJob, PostgresFacts,
-    Probe,
+    Probe, WriteOutcome,
 };
 
 use crate::rules::{bootstrap, slots, stall, switchback, synchronous};
-use crate::types::action::{DcsWrite, WriteOutcome};
+use crate::types::action::DcsWrite;
 use crate::types::decision::{Exit, Note, Reason};
 use crate::types::lease::HeldLease;
 use crate::types::state::complete_standbys::CompleteStandbys;

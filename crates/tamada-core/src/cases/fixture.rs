@@ -8,7 +8,7 @@ use tamada_model::{
     Cluster, ConfiguredUpstream, DataDir, Divergence, Document, FailoverRequest, FailsafeResponse, HistoryEntry,
     HistoryFile, Initialize, KeyVersion, Me, MemberName, Members, Mono, Now, PeerResponse, PostgresFacts, Probe,
     RecoveryMatch, RecoveryStatus, Schedule, Settings, Site, Tags, TimelineFingerprint, Upstream, Versioned, Wait,
-    Waiting, WalSender, Wall,
+    Waiting, WalSender, Wall, WriteOutcome,
 };
 
 use super::parse_postgres::{local_postgres, other_system_id, our_system_id, peer};
@@ -17,7 +17,6 @@ use super::{parse, render};
 use crate::agent::plan::plan;
 use crate::rules::history;
 use crate::situations::decide;
-use crate::types::action::WriteOutcome;
 use crate::types::view::{DcsRead, Gathered, JobView, Observation, View};
 use crate::{AgentState, CompareWith, Fact, FailsafeAcks, HeldLease, Reason, Step, Verdict};
 

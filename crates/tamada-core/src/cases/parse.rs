@@ -11,13 +11,12 @@ use tamada_model::{
     PendingNames, PermanentSlot, PostgresFacts, Probe, ReadError, RecoveryMatch, RemoteMember, Removal,
     RestartConditions, Role, Roster, Schedule, ScheduledRestart, Settings, ShutdownPosition, StaleHistoryFile, Stop,
     StopMode, SyncNames, SyncState, SynchronousMode, Timeline, TimelineFingerprint, Upstream, UpstreamMember,
-    Versioned, WalBytes, WalSender, Wall,
+    Versioned, WalBytes, WalSender, Wall, WriteOutcome,
 };
 
 use super::fixture::{schedule_at, versioned};
 use super::parse_postgres::started;
 use super::tokens::Tokens;
-use crate::types::action::WriteOutcome;
 use crate::types::fencing::{GuardState, WatchdogState};
 use crate::types::state::copy_backoff::CopyBackoff;
 use crate::types::state::{Bootstrap, CaughtUp, CheckpointAfterPromote, DemotionMode, RestartAs, Rewind};

@@ -2,12 +2,12 @@
 
 use tamada_model::{
     CheckpointFirst, CloneSource, Code, ConsumerHistory, Job, LeaderTimeline, Member, MemberName, Operation, Severity,
-    SlotConsumer, SlotPlan, SlotServerRole, Status, Stop, StopMode, Upstream,
+    SlotConsumer, SlotPlan, SlotServerRole, Status, Stop, StopMode, Upstream, WriteOutcome,
 };
 
 use crate::agent::plan::{Action, Plan, Then};
 use crate::rules::explain::diagnose;
-use crate::types::action::{Command, DcsWrite, WriteOutcome};
+use crate::types::action::{Command, DcsWrite};
 use crate::types::decision::{Decision, Fact, Note, NoteLevel, Reason, Verdict};
 use crate::types::view::View;
 

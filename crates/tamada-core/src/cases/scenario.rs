@@ -11,13 +11,13 @@ use std::time::Duration;
 
 use tamada_model::{
     ConfiguredUpstream, Initialize, Job, JobEnd, Mono, Operation, RecoveryMatch, Reinitialize, ReplyBody, Request,
-    State, Upstream,
+    State, Upstream, WriteOutcome,
 };
 
 use super::fixture::{Fixture, start_time, versioned};
 use super::tokens::Tokens;
 use super::{parse, render};
-use crate::types::action::{Command, DcsWrite, WriteOutcome};
+use crate::types::action::{Command, DcsWrite};
 use crate::types::view::Gathered;
 use crate::{Agent, Arm, Effect, Event, JobId, LastKeyWrite, Setup};
 

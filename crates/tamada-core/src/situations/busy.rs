@@ -4,10 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_model::{Cluster, FailoverKind, Job, Role, StopMode, Wait};
+use tamada_model::{Cluster, FailoverKind, Job, Role, StopMode, Wait, WriteOutcome};
 
 use crate::rules::switchover::{SuccessorQuery, Successors, find_successors, request_for_now};
-use crate::types::action::WriteOutcome;
 use crate::types::decision::{Decision, Housekeeping, Note, Reason, Step, Verdict};
 use crate::types::lease::LeaseState;
 use crate::types::state::DemotionMode;

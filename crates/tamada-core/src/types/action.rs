@@ -67,18 +67,6 @@ impl DcsWrite {
     }
 }
 
-/// The result of a DCS write.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum WriteOutcome {
-    Done,
-    /// The write's precondition did not hold.
-    Conflict,
-    /// The write may or may not have been applied.
-    Indeterminate(String),
-    /// The write was certainly not applied; nothing is known about the key.
-    Failed(String),
-}
-
 /// A short operation on PostgreSQL that the cycle waits for.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Command {

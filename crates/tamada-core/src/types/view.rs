@@ -8,10 +8,9 @@ use std::time::Duration;
 use tamada_model::{
     Cluster, DataDirInfo, Divergence, Document, HistoryFile, Job, Live, Lsn, Me, MemberName, Mono, Now, PeerResponse,
     PostgresFacts, Probe, RecoveryMatch, ReportedWal, Role, Settings, ShutdownPosition, State, SystemId, Timeline,
-    TimelineFingerprint, Upstream,
+    TimelineFingerprint, Upstream, WriteOutcome,
 };
 
-use crate::types::action::WriteOutcome;
 use crate::types::failsafe::FailsafeAcks;
 use crate::types::state::AgentState;
 

@@ -3,10 +3,10 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use tamada_core::{Agent, Effect, Event, Fact, Gathered, Setup, WriteOutcome};
+use tamada_core::{Agent, Effect, Event, Fact, Gathered, Setup};
 use tamada_model::{
     Cluster, CommonTimeline, Comparison, DataDir, DataDirInfo, Divergence, Lsn, Me, Now, PeerResponse, PgMajor,
-    PostgresFacts, Process, RecoveryMatch, Report, Timeline,
+    PostgresFacts, Process, RecoveryMatch, Report, Timeline, WriteOutcome,
 };
 use tamada_wire::{fixture, rest};
 

@@ -6,9 +6,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_core::{DcsWrite, WriteOutcome};
+use tamada_core::DcsWrite;
 use tamada_model::{
     AgentId, Cluster, DcsTimeouts, Document, FailoverRequest, KeyVersion, Member, MemberName, Mono, Status,
+    WriteOutcome,
 };
 use tamada_wire::keys::{self, CONFIG, FAILOVER, HISTORY, INITIALIZE, SYNC, failsafe_document};
 

@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
-use tamada_core::WriteOutcome;
 use tamada_dcs_lock::lease::{grant_txn, touch_txn};
 use tamada_dcs_lock::txn::LeaseId;
-use tamada_model::Mono;
+use tamada_model::{Mono, WriteOutcome};
 
 use super::client::{Client, NextStep};
 use super::own_keys::Updates;

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use tamada_core::{DcsWrite, WriteOutcome};
+use tamada_core::DcsWrite;
 use tamada_dcs_lock::known::{Reading, Recovery};
 use tamada_dcs_lock::txn::{LeaseId, version};
 use tamada_dcs_lock::{Access, LockOutcome, Next, Operation, Response, Updates as LockUpdates};
-use tamada_model::{Cluster, LostLock, Mono, ShutdownPosition};
+use tamada_model::{Cluster, LostLock, Mono, ShutdownPosition, WriteOutcome};
 
 use super::client::{Client, NextStep, WriteReply};
 use super::own_keys::{Claim, Leading, Updates};

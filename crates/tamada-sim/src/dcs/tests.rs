@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_core::{DcsWrite, WriteOutcome};
+use tamada_core::DcsWrite;
 use tamada_model::{
-    Cluster, Document, FailoverRequest, Lsn, Member, MemberName, Mono, ShutdownPosition, Status, Timeline,
+    Cluster, Document, FailoverRequest, Lsn, Member, MemberName, Mono, ShutdownPosition, Status, Timeline, WriteOutcome,
 };
 use tamada_wire::keys::{self, CONFIG, HISTORY, INITIALIZE, LEADER, STATUS, SYNC};
 

@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use tamada_core::WriteOutcome;
-use tamada_model::{AgentId, Member};
+use tamada_model::{AgentId, Member, WriteOutcome};
 use tamada_wire::keys::parse_member;
 
 use super::client::{Client, NextStep, WriteReply};

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_core::{DcsWrite, Event, GrantedTtl, WriteOutcome};
-use tamada_model::{Cluster, Member as Record, PostgresFacts, Probe};
+use tamada_core::{DcsWrite, Event, GrantedTtl};
+use tamada_model::{Cluster, Member as Record, PostgresFacts, Probe, WriteOutcome};
 
 use super::{SimEvent, World};
 use crate::dcs::{Changed, Changes, NextStep, Request, Response};

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_core::{Event, Exit, LastKeyWrite, PeerQuery, WriteOutcome};
+use tamada_core::{Event, Exit, LastKeyWrite, PeerQuery};
 use tamada_dcs_lock::name::{
     Attempt, Claimant, Expiry, KeyWrite, Namesake, Next, Ownership, ServerRole, Sighting, Verdict, address,
     with_refusal,
 };
-use tamada_model::{AgentId, Cluster, Duplicate, Member as Record, PeerResponse};
+use tamada_model::{AgentId, Cluster, Duplicate, Member as Record, PeerResponse, WriteOutcome};
 use tamada_wire::keys::{DUPLICATES, duplicates_json};
 
 use super::World;

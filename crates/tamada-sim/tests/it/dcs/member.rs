@@ -3,11 +3,11 @@
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use tamada_core::{DcsWrite, WriteOutcome};
+use tamada_core::DcsWrite;
 use tamada_dcs::{AuxiliaryKey, BoxFuture, Dcs, DcsError, Grant, LockResult, Renewal, WriteResult};
 use tamada_model::{
     Cluster, DcsTimeouts, Document, FailoverRequest, HistoryEntry, KeyVersion, LostLock, MemberName, Mono,
-    ShutdownPosition, Status, SyncState, SystemId, Takeover, Versioned,
+    ShutdownPosition, Status, SyncState, SystemId, Takeover, Versioned, WriteOutcome,
 };
 use tamada_sim::dcs::{Changes, Client, NextStep, Request};
 use tamada_wire::keys::{CONFIG, STATUS, SYNC, config_json, status_json};
