@@ -14,7 +14,7 @@ use tamada_model::{Duplicate, Member};
 
 pub use claimant::{Attempt, Claim, Claimant, Namesake, Next};
 pub use newcomer::{Expiry, ServerRole};
-pub use ownership::{KeyWrite, Ownership, Sighting, Verdict};
+pub use ownership::{KeyWrite, LockStep, LockWrite, Ownership, Sighting, Verdict};
 
 /// A refused agent tries again every few seconds, and rewrites its entry less often.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(30);

@@ -5,7 +5,7 @@ pub mod duplicates;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tamada_dcs_lock::name::{Claim, Ownership, Sighting, Verdict};
+use tamada_dcs_lock::name::{Claim, LockStep, LockWrite, Ownership, Sighting, Verdict};
 use tamada_model::{AgentId, Cluster, Member, MemberName, Report};
 use tamada_net::clock::{Deadline, mono};
 use tamada_net::locked;
@@ -89,19 +89,19 @@ impl Name {
         result
     }
 
-    /// Runs a write that gets the lock. The lock counts only if the member key is still this agent's.
+    /// Runs a write that gets the lock. See [`Ownership::lock_step`].
     pub async fn lock(&self, dcs: &dyn Dcs, timeout: Duration, write: impl Future<Output = LockResult>) -> LockResult {
         let deadline = Deadline::after(timeout);
         let result = write.await;
-        if let WriteResult::Done(_) | WriteResult::Indeterminate(_) = result {
-            locked(&self.0.ownership).lock_written();
-        }
-        let WriteResult::Done(grant) = result else { return result };
-        match self.confirm(dcs, deadline.left()).await {
-            WriteResult::Done(_) => WriteResult::Done(grant),
-            WriteResult::Conflict => WriteResult::Conflict,
-            WriteResult::Indeterminate(reason) => WriteResult::Indeterminate(reason),
-            WriteResult::Failed(error) => WriteResult::Indeterminate(error.to_string()),
+        let mut ended = LockWrite::Lock(result.outcome());
+        loop {
+            let step = locked(&self.0.ownership).lock_step(ended);
+            match step {
+                LockStep::ConfirmKey => ended = LockWrite::Key(self.confirm(dcs, deadline.left()).await.outcome()),
+                LockStep::Stands => return result,
+                LockStep::Conflict => return WriteResult::Conflict,
+                LockStep::Indeterminate(reason) => return WriteResult::Indeterminate(reason),
+            }
         }
     }
 

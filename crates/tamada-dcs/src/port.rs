@@ -41,7 +41,7 @@ use std::time::Duration;
 use tamada_model::citus::{COORDINATOR, Group};
 use tamada_model::{
     AgentId, Cluster, DcsConfig, DcsTimeouts, Document, FailoverRequest, HistoryEntry, KeyVersion, LostLock, Member,
-    Operation, ShutdownPosition, Status, SyncState, SystemId, Takeover, Versioned,
+    Operation, ShutdownPosition, Status, SyncState, SystemId, Takeover, Versioned, WriteOutcome,
 };
 use tamada_net::Detail;
 
@@ -63,6 +63,15 @@ pub enum WriteResult<T = KeyVersion> {
 impl<T> WriteResult<T> {
     pub fn map<U>(self, change: impl FnOnce(T) -> U) -> WriteResult<U> {
         self.done().map_or_else(|other| other, |value| WriteResult::Done(change(value)))
+    }
+
+    pub fn outcome(&self) -> WriteOutcome {
+        match self {
+            WriteResult::Done(_) => WriteOutcome::Done,
+            WriteResult::Conflict => WriteOutcome::Conflict,
+            WriteResult::Indeterminate(reason) => WriteOutcome::Indeterminate(reason.clone()),
+            WriteResult::Failed(error) => WriteOutcome::Failed(error.to_string()),
+        }
     }
 
     /// The value of a write that was applied, or else the result, for the caller to return as its own.

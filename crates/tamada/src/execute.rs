@@ -11,7 +11,7 @@ use tamada_core::types::status_message::NO_ACTION;
 use tamada_core::{Command, DcsWrite, Effect, Event, Exit, JobId, Note, NoteLevel, RequestId};
 use tamada_dcs::name::Name;
 use tamada_dcs::name::duplicates::DuplicateLog;
-use tamada_dcs::{Dcs, Grant, Renewal, WriteResult};
+use tamada_dcs::{Dcs, Grant, Renewal};
 use tamada_fence::guard::GuardController;
 use tamada_fence::watchdog::Watchdog;
 use tamada_model::{
@@ -451,13 +451,7 @@ async fn write_to_dcs(
         DcsWrite::SetHistory(history) => dcs.set_history(&history, timeout).await,
     };
     timer.write_ended(&result);
-    let outcome = match result {
-        WriteResult::Done(_) => WriteOutcome::Done,
-        WriteResult::Conflict => WriteOutcome::Conflict,
-        WriteResult::Indeterminate(reason) => WriteOutcome::Indeterminate(reason),
-        WriteResult::Failed(error) => WriteOutcome::Failed(error.to_string()),
-    };
-    (outcome, granted)
+    (result.outcome(), granted)
 }
 
 #[cfg(test)]

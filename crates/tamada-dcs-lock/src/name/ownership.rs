@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tamada_model::{AgentId, Cluster, Member, MemberName, Mono, Report};
+use tamada_model::{AgentId, Cluster, Member, MemberName, Mono, Report, WriteOutcome};
 
 use super::address;
 use super::newcomer::has_same_addresses;
@@ -65,6 +65,25 @@ pub enum Verdict {
     Lost,
 }
 
+/// The write that has just ended in an attempt to get the lock.
+#[derive(Clone, Debug)]
+pub enum LockWrite {
+    Lock(WriteOutcome),
+    /// The one that [`LockStep::ConfirmKey`] has asked for.
+    Key(WriteOutcome),
+}
+
+/// How an attempt to get the lock goes on, or what the core is told of it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum LockStep {
+    /// Send [`Ownership::key_write`], and ask again.
+    ConfirmKey,
+    /// The result of the lock's write stands.
+    Stands,
+    Conflict,
+    Indeterminate(String),
+}
+
 impl Ownership {
     /// `vacant_at` is the present time if the name was free when it was claimed.
     pub(super) fn new(agent: AgentId, KeyWrite { record, replaces }: KeyWrite, vacant_at: Option<Mono>) -> Self {
@@ -107,10 +126,21 @@ impl Ownership {
         Some(format!("the agent at {owner} has taken the name {name} from this agent at {own}, which therefore exits"))
     }
 
-    /// This agent has got the lock, or its request may still do so. The lock counts only after [`Self::key_write`] has
-    /// succeeded: the key may have expired since the last read, for example while the host was suspended.
-    pub fn lock_written(&mut self) {
-        self.vacant_at = None;
+    /// A lock that the DCS has granted counts only if the member key is still this agent's: the key may have expired
+    /// since the last read, for example while the host was suspended.
+    pub fn lock_step(&mut self, ended: LockWrite) -> LockStep {
+        if let LockWrite::Lock(WriteOutcome::Done | WriteOutcome::Indeterminate(_)) = ended {
+            self.vacant_at = None;
+        }
+        match ended {
+            LockWrite::Lock(WriteOutcome::Done) => LockStep::ConfirmKey,
+            LockWrite::Lock(_) | LockWrite::Key(WriteOutcome::Done) => LockStep::Stands,
+            LockWrite::Key(WriteOutcome::Conflict) => LockStep::Conflict,
+            // The lock has been written, so the attempt has not simply failed.
+            LockWrite::Key(WriteOutcome::Indeterminate(why) | WriteOutcome::Failed(why)) => {
+                LockStep::Indeterminate(why)
+            }
+        }
     }
 
     pub fn check(&mut self, seen: Sighting<'_>) -> Verdict {
@@ -149,6 +179,22 @@ mod tests {
 
     fn at(second: u64) -> Mono {
         Mono::new(Duration::from_secs(second))
+    }
+
+    #[test]
+    fn a_granted_lock_counts_only_with_the_member_key() {
+        let record = key("a", Some(1));
+        let mut ownership = Ownership::new(record.agent.unwrap(), KeyWrite { record, replaces: None }, None);
+        let failed = || WriteOutcome::Failed("down".into());
+        for (ended, expected) in [
+            (LockWrite::Lock(failed()), LockStep::Stands),
+            (LockWrite::Lock(WriteOutcome::Done), LockStep::ConfirmKey),
+            (LockWrite::Key(WriteOutcome::Done), LockStep::Stands),
+            (LockWrite::Key(WriteOutcome::Conflict), LockStep::Conflict),
+            (LockWrite::Key(failed()), LockStep::Indeterminate("down".into())),
+        ] {
+            assert_eq!(ownership.lock_step(ended.clone()), expected, "{ended:?}");
+        }
     }
 
     #[test]

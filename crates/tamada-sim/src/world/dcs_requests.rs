@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_core::{DcsWrite, Event, GrantedTtl};
+use tamada_dcs_lock::name::LockWrite;
 use tamada_model::{Cluster, Member as Record, PostgresFacts, Probe, WriteOutcome};
 
 use super::{SimEvent, World};
@@ -146,7 +147,7 @@ impl World {
                 self.check_name(to, pending, cluster, deadline)
             }
             (NextStep::Written(outcome), RequestKind::Write { acquires: true, .. }) if member.ownership.is_some() => {
-                self.confirm_lock(to, outcome, sent_at, deadline)
+                self.continue_lock(to, LockWrite::Lock(outcome), sent_at, deadline)
             }
             (NextStep::Written(outcome), RequestKind::Write { renews, .. }) => {
                 self.write_ended(to, outcome, renews.then_some(sent_at))
@@ -218,7 +219,7 @@ impl World {
             RequestKind::InitialRead => self.on_initial_read_failed(host),
             RequestKind::Observe(pending) => self.observed(host, pending, Err(reason.into())),
             RequestKind::Write { acquires: true, .. } if self.members[host.0].ownership.is_some() => {
-                self.confirm_lock(host, outcome, self.now, self.now)
+                self.continue_lock(host, LockWrite::Lock(outcome), self.now, self.now)
             }
             RequestKind::MemberKey(write, purpose) => self.key_write_ended(host, &write, purpose, outcome),
             RequestKind::Write { .. } | RequestKind::ReadBefore(_) => {

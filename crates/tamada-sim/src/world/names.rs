@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use tamada_core::{Event, Exit, LastKeyWrite, PeerQuery};
 use tamada_dcs_lock::name::{
-    Attempt, Claimant, Expiry, KeyWrite, Namesake, Next, Ownership, ServerRole, Sighting, Verdict, address,
-    with_refusal,
+    Attempt, Claimant, Expiry, KeyWrite, LockStep, LockWrite, Namesake, Next, Ownership, ServerRole, Sighting, Verdict,
+    address, with_refusal,
 };
 use tamada_model::{AgentId, Cluster, Duplicate, Member as Record, PeerResponse, WriteOutcome};
 use tamada_wire::keys::{DUPLICATES, duplicates_json};
@@ -105,15 +105,17 @@ impl World {
         member.ownership.as_ref()?.loss(&member.setup.me.name)
     }
 
-    /// A lock that the DCS has granted counts only if the member key is still this agent's.
-    pub(super) fn confirm_lock(&mut self, host: Host, outcome: WriteOutcome, sent_at: Moment, deadline: Moment) {
-        if let WriteOutcome::Done | WriteOutcome::Indeterminate(_) = outcome {
-            self.members[host.0].ownership.iter_mut().for_each(Ownership::lock_written);
-        }
-        match outcome {
-            WriteOutcome::Done => self.confirm_key(host, KeyPurpose::ConfirmLock(sent_at), deadline),
-            outcome => self.write_ended(host, outcome, None),
-        }
+    /// A write has ended in the attempt to get the lock that began at `sent_at`.
+    pub(super) fn continue_lock(&mut self, host: Host, ended: LockWrite, sent_at: Moment, deadline: Moment) {
+        let ownership = self.members[host.0].ownership.as_mut().expect("the agent has its name");
+        let outcome = match (ownership.lock_step(ended.clone()), ended) {
+            (LockStep::ConfirmKey, _) => return self.confirm_key(host, KeyPurpose::ConfirmLock(sent_at), deadline),
+            (LockStep::Stands, LockWrite::Lock(outcome)) => outcome,
+            (LockStep::Stands, LockWrite::Key(_)) => WriteOutcome::Done,
+            (LockStep::Conflict, _) => WriteOutcome::Conflict,
+            (LockStep::Indeterminate(why), _) => WriteOutcome::Indeterminate(why),
+        };
+        self.write_ended(host, outcome, Some(sent_at));
     }
 
     pub(super) fn publish(&mut self, host: Host, record: Record, timeout: Duration) {
@@ -184,10 +186,9 @@ impl World {
             }
             (KeyPurpose::Claim(..), _) => self.on_initial_read_failed(host),
             (KeyPurpose::Publish, _) => self.deliver_later(host, Duration::ZERO, Event::MemberPublished),
-            (KeyPurpose::ConfirmLock(_), WriteOutcome::Failed(why)) => {
-                self.write_ended(host, WriteOutcome::Indeterminate(why), None)
+            (KeyPurpose::ConfirmLock(sent_at), outcome) => {
+                self.continue_lock(host, LockWrite::Key(outcome), sent_at, self.now)
             }
-            (KeyPurpose::ConfirmLock(sent_at), outcome) => self.write_ended(host, outcome, Some(sent_at)),
             (KeyPurpose::Replace(pending, cluster), WriteOutcome::Done) => self.observed(host, pending, Ok(cluster)),
             (KeyPurpose::Replace(pending, _), _) => {
                 self.observed(host, pending, Err("the key was not replaced".into()))
