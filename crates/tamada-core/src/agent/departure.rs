@@ -31,6 +31,7 @@ impl Agent {
         self.fence_without_name(self.may_be_writable(), effects);
         effects.push(Effect::Log(Note::error(format!("{message} [{}]", Code::DuplicateName))));
         effects.push(Effect::Log(Note::info(format!("Hint: {}", Duplicate::HINT))));
+        self.state.exit.lost_lease_end = self.state.lease.map(|lease| lease.ends_at());
         effects.extend(self.state.lease.take().map(|_| Effect::GiveUpLease));
         self.state.exit.lost_name = Some(message);
         self.state.exit.with_failure = true;

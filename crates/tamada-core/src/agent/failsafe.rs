@@ -92,7 +92,8 @@ impl Agent {
             Some(InFlight::Write { write, .. }) => write.requests_lock(),
             Some(InFlight::Command) | None => false,
         };
-        asks_for_lock || self.may_be_writable() || self.state.valid_lease(now.mono).is_some()
+        let lost_lease_runs = self.state.exit.lost_lease_end.is_some_and(|end| now.mono < end);
+        asks_for_lock || lost_lease_runs || self.may_be_writable() || self.state.valid_lease(now.mono).is_some()
     }
 
     fn is_gathering(&self) -> bool {

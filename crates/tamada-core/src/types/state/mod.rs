@@ -326,6 +326,8 @@ pub struct ExitState {
     pub departure: Option<Departure>,
     /// Another agent has this member's name, as the message says. That may turn out during a departure.
     pub lost_name: Option<String>,
+    /// The end of the lease that was given up with the name. Until then the member acknowledges no other primary.
+    pub lost_lease_end: Option<Mono>,
 }
 
 #[derive(Clone, PartialEq, Debug)]
