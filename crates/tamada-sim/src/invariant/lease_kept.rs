@@ -65,7 +65,7 @@ impl LeaseKept {
         let exempt = operator_intervened
             || (ended && world.is_unfenced_for_pause(host))
             || holder_is_idle_for_failsafe(world)
-            || clones::may_ignore_failsafe(world)
+            || world.lock_holder().is_some_and(|holder| clones::may_ignore_failsafe(holder, host, world))
             || world.revoked_for(host).is_some();
         match world.dcs.leader() {
             Some((holder, _))

@@ -220,7 +220,7 @@ impl NoLoss {
         if self.restored_sync.is_some() {
             self.exempt_if_unaware(*host, world);
         }
-        if clones::is_like_a_snapshot(world) {
+        if clones::is_like_a_snapshot(*host, world) {
             self.exempt_before = next_write(world);
         }
         let wal = world.pg.wal();

@@ -139,13 +139,15 @@ impl OnePrimary {
                 || world.is_unfenced_for_pause(host)
                 || world.pg.is_bootstrapping(host)
         };
-        if operator_intervened || exempt(host) || clones::may_ignore_failsafe(world) {
+        if operator_intervened || exempt(host) {
             return Ok(());
         }
         let counts = |other: &Host| {
             world.pg.is_writable(*other)
                 && !exempt(*other)
                 && !use_different_ttls(host, *other, world)
+                && !clones::may_ignore_failsafe(host, *other, world)
+                && !clones::may_ignore_failsafe(*other, host, world)
                 && !clones::follows_vanished_keys(host, *other, self.vanished_until, world)
         };
         match world.hosts().find(|other| *other != host && counts(other)) {

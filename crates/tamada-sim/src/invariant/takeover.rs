@@ -51,7 +51,9 @@ impl Takeover {
 
     fn check_write(&self, write: WriteId, host: Host, at: Point, world: &World) -> CheckResult {
         match self.winners.get(&host) {
-            Some((winner, end)) if !world.pg.wal().is_ancestor(at, *end) && !clones::is_like_a_snapshot(world) => {
+            Some((winner, end))
+                if !world.pg.wal().is_ancestor(at, *end) && !clones::is_like_a_snapshot(*winner, world) =>
+            {
                 let (by, to) = (host.name(), winner.name());
                 let detail = format!("write {write} was acknowledged by {by}, but {to} took the lock over without it");
                 Err(Violation::new("safe takeover", detail))

@@ -19,8 +19,10 @@ pub(crate) struct Membership {
     clone_has_name: bool,
     /// The member key has gone from one twin to the other.
     name_has_moved: bool,
-    /// An agent has acted under the name without knowing that its twin had done so before.
-    has_unaware_successor: bool,
+    /// When the name last moved, or the agent that it has left was last found not to know that.
+    shared_at: Option<Moment>,
+    /// This host has acted under the name without knowing that its twin had done so, and has not caught up since.
+    unaware_successor: Option<Host>,
     /// The operator has noticed the clone.
     is_noticed: bool,
     /// The members that the operator removes, with the record once it is written.
@@ -68,8 +70,30 @@ impl World {
         let is_clone = host == twins.clone;
         let moves = std::mem::replace(&mut membership.clone_has_name, is_clone) != is_clone;
         membership.name_has_moved |= moves;
-        membership.has_unaware_successor |=
-            claim.map_or(moves, |claim| membership.name_has_moved && !claim.may_be_outdated);
+        if moves {
+            membership.shared_at = Some(self.now);
+        }
+        if claim.map_or(moves, |claim| membership.name_has_moved && !claim.may_be_outdated) {
+            membership.unaware_successor = Some(host);
+        }
+    }
+
+    /// Follows how long the last move of the name has consequences.
+    fn track_twins(&mut self) {
+        let Some(Twins { original, clone }) = self.membership.twins else { return };
+        let (owner, former) = if self.membership.clone_has_name { (clone, original) } else { (original, clone) };
+        if self.membership.name_has_moved
+            && self.members[former.0].agent().is_some()
+            && self.name_loss(former).is_none()
+        {
+            self.membership.shared_at = Some(self.now);
+        }
+        // A server that runs on the other host may still confirm commits under the name.
+        let last_and_own = self.ledger.newest().next().zip(self.pg.data(owner));
+        let has_all = last_and_own.is_some_and(|(write, own)| self.pg.wal().is_ancestor(write.end, own));
+        if has_all && !self.pg.is_running(former) && self.pg.is_running(owner) {
+            self.membership.unaware_successor = None;
+        }
     }
 
     pub(super) fn remove_member(&mut self, host: Host) {
@@ -79,6 +103,7 @@ impl World {
 
     /// Called once per simulated second.
     pub(super) fn manage_membership(&mut self) {
+        self.track_twins();
         self.keep_one_twin();
         for host in self.membership.removals.keys().copied().collect::<Vec<_>>() {
             self.continue_removal(host);
@@ -141,12 +166,12 @@ impl World {
         both.filter(|both| both.iter().all(|host| self.is_present(*host)))
     }
 
-    pub(crate) fn name_has_moved(&self) -> bool {
-        self.membership.name_has_moved
+    pub(crate) fn name_shared_at(&self) -> Option<Moment> {
+        self.membership.shared_at
     }
 
-    pub(crate) fn has_unaware_successor(&self) -> bool {
-        self.membership.has_unaware_successor
+    pub(crate) fn unaware_successor(&self) -> Option<Host> {
+        self.membership.unaware_successor
     }
 
     /// The members whose removal has been recorded, whether or not they have left.
