@@ -100,7 +100,13 @@ impl GuardStatus {
 impl Report {
     /// Takes in a probe that is newer than the last HA cycle, including its state. Otherwise a standby whose cycle
     /// waits for the DCS would still report `starting`, and a candidate would ignore its WAL position.
+    ///
+    /// Probes can end in any order, so one that has asked earlier is ignored. It could show a new primary as a standby
+    /// again, whose connections the routers would close.
     pub fn update_postgres(&mut self, postgres: Arc<PostgresFacts>) {
+        if self.postgres.as_ref().is_some_and(|known| known.queried_at > postgres.queried_at) {
+            return;
+        }
         self.state = match (&postgres.probe, postgres.state) {
             (Probe::Live(_), state) => state,
             // A job's state, or a crash, is known to the HA cycle only.

@@ -412,6 +412,15 @@ mod tests {
     }
 
     #[test]
+    fn a_slow_probe_does_not_show_a_new_primary_as_a_standby_again() {
+        let standby = fixture::standby().postgres.unwrap();
+        let mut promoted = fixture::leader();
+        change_facts(&mut promoted, |facts| facts.queried_at = standby.queried_at + Duration::from_millis(1));
+        promoted.update_postgres(standby);
+        assert_eq!(codes("/primary", &[promoted], fixture::now()), "+");
+    }
+
+    #[test]
     fn an_older_report_does_not_hide_a_postmaster_exit() {
         let mut published = [fixture::leader(), fixture::standby(), standby_leader()];
         let mut late = published.clone();
