@@ -89,7 +89,7 @@ impl Default for Decision {
 
 pub fn decide(topology: &Topology, previous: &Decision, policy: Policy, now: Mono) -> Decision {
     let (leader, read_write) = match &topology.lock {
-        Lock::Held(holder) => (Some(holder), of_holder(topology, holder, now)),
+        Lock::Held(holder) => (Some(holder), of_holder(topology, holder, previous, now)),
         Lock::Free | Lock::Unknown => without_holder(topology, previous, now),
     };
     let node = leader.and_then(|name| topology.nodes.get(name));
@@ -142,14 +142,17 @@ fn if_connectable(verdict: Verdict, node: Option<&Node>) -> Verdict {
 }
 
 /// The DCS names the leader, so no other member is considered.
-fn of_holder(topology: &Topology, holder: &MemberName, now: Mono) -> Verdict {
+fn of_holder(topology: &Topology, holder: &MemberName, previous: &Decision, now: Mono) -> Verdict {
     let Some(node) = topology.nodes.get(holder) else { return Verdict::Close(Reason::NoAddress) };
+    // The key follows a promotion later than the REST API, so it may be older than the last report.
+    let took_writes = previous.leader.as_ref() == Some(holder) && previous.confirmed_at.is_some();
+    let may_be_outdated = |key: &Status| key.is_standby() && took_writes && !topology.is_standby_cluster;
     let (status, reason) = match node.health() {
         None => return Verdict::Keep(Reason::NotChecked),
         Some(Health::Unreachable(error)) => return Verdict::Close(Reason::Unreachable(error.clone())),
         Some(Health::OtherMember(other)) => return Verdict::Close(Reason::OtherMember(other.clone())),
         Some(Health::Reported(status)) => (status.clone(), Reason::HoldsLock),
-        Some(Health::AgentUnreachable(error)) => match topology.published(holder) {
+        Some(Health::AgentUnreachable(error)) => match topology.published(holder).filter(|key| !may_be_outdated(key)) {
             Some(status) => (status, Reason::Published(error.clone())),
             None => return Verdict::Keep(Reason::AgentUnreachable(error.clone())),
         },

@@ -227,6 +227,17 @@ fn a_killed_agent_costs_no_connection_while_its_lock_lasts() {
 }
 
 #[test]
+fn a_key_from_before_the_promotion_closes_no_connection_to_the_new_primary() {
+    let mut case = Case::healthy();
+    case.read(Some("b"));
+    assert_eq!(case.check("b", agent_down()), "hold");
+    assert_eq!(case.check("b", primary()), "to b");
+    assert_eq!(case.check("b", agent_down()), "hold, keep b");
+    assert_eq!(case.read(Some("b")), "hold, keep b");
+    assert_eq!(case.check("b", replica()), "hold");
+}
+
+#[test]
 fn without_the_dcs_the_members_reports_decide() {
     let mut case = Case::healthy();
     assert_eq!(case.lose_dcs(), "to a");
