@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_model::PostgresConfig;
-use tamada_process::disk::{self, KeptThread, ThreadLimit};
+use tamada_process::disk::{self, KeptThread, Output, ThreadLimit, Work};
 
 use crate::PgError;
 use crate::supervisor::SharedConfig;
@@ -50,7 +50,14 @@ impl FileOps {
     }
 
     /// Like [`Self::run`], for work that needs no configuration and may have any result.
-    pub async fn watched<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, PgError> {
+    pub fn watched<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> impl Future<Output = Result<T, PgError>> {
+        disk::erased(work, |work| self.watch(work))
+    }
+
+    async fn watch(&self, work: Work) -> Result<Output, PgError> {
         self.watches.await_files(&self.config.get(), work).await
     }
 }

@@ -4,6 +4,7 @@
 //! on a thread of its own. A hung operation keeps its thread, so the threads are limited: the next probe waits for the
 //! same permit and times out too.
 
+use std::any::Any;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, mpsc};
@@ -38,12 +39,27 @@ pub struct KeptThread(Arc<Mutex<Option<mpsc::Sender<Task>>>>);
 
 type Task = Box<dyn FnOnce() + Send>;
 
+/// An operation without its type. Hundreds of operations thus share one compiled copy of the code that waits for them.
+pub type Work = Box<dyn FnOnce() -> Output + Send>;
+
+/// The result of a [`Work`].
+pub struct Output(Box<dyn Any + Send>);
+
+/// Gives `work` to `run` without its type, and the type back to its result.
+pub async fn erased<T: Send + 'static, E, F: Future<Output = Result<Output, E>>>(
+    work: impl FnOnce() -> T + Send + 'static,
+    run: impl FnOnce(Work) -> F,
+) -> Result<T, E> {
+    let Output(output) = run(Box::new(move || Output(Box::new(work())))).await?;
+    Ok(*output.downcast().expect("only this work has made an output for `run`"))
+}
+
 /// Runs an operation that is not repeated while it hangs, and so needs no limit on its threads.
-pub async fn run<T: Send + 'static>(
+pub fn run<T: Send + 'static>(
     timeout: Duration,
     work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, DiskError> {
-    tokio::time::timeout(timeout, run_on_new_thread(work)).await.unwrap_or(Err(DiskError::TimedOut(timeout)))
+) -> impl Future<Output = Result<T, DiskError>> {
+    erased(work, move |work| within(timeout, run_with(spawn, work)))
 }
 
 impl ThreadLimit {
@@ -52,13 +68,16 @@ impl ThreadLimit {
     }
 
     /// Fails if the disk does not respond in time.
-    pub async fn run<T: Send + 'static>(
+    pub fn run<T: Send + 'static>(
         &self,
         timeout: Duration,
         work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, DiskError> {
-        let work = async { run_on_new_thread(self.turn().await.during(work)).await };
-        tokio::time::timeout(timeout, work).await.unwrap_or(Err(DiskError::TimedOut(timeout)))
+    ) -> impl Future<Output = Result<T, DiskError>> {
+        erased(work, move |work| within(timeout, self.run_in_turn(work)))
+    }
+
+    async fn run_in_turn(&self, work: Work) -> Result<Output, DiskError> {
+        run_with(spawn, Box::new(self.turn().await.during(work))).await
     }
 
     /// Waits in line. The caller limits the wait.
@@ -74,12 +93,12 @@ impl ThreadLimit {
 
 impl Turn {
     /// Fails if the disk does not respond in time.
-    pub async fn run<T: Send + 'static>(
+    pub fn run<T: Send + 'static>(
         self,
         timeout: Duration,
         work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, DiskError> {
-        run(timeout, self.during(work)).await
+    ) -> impl Future<Output = Result<T, DiskError>> {
+        run(timeout, self.during(work))
     }
 
     /// Starts work for which the caller does not wait.
@@ -98,29 +117,30 @@ impl Turn {
 
 impl KeptThread {
     /// Fails if the disk does not respond in time.
-    pub async fn run<T: Send + 'static>(
+    pub fn run<T: Send + 'static>(
         &self,
         timeout: Duration,
         work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, DiskError> {
-        let work = async {
-            let mut turn = Arc::clone(&self.0).lock_owned().await;
-            let tasks = match turn.clone() {
-                Some(tasks) => tasks,
-                None => {
-                    let (tasks, queue) = mpsc::channel::<Task>();
-                    spawn(Box::new(move || queue.into_iter().for_each(|task| task())))?;
-                    turn.insert(tasks).clone()
-                }
-            };
-            // The turn ends when the work does, even if the caller has timed out.
-            let work = move || {
-                let _turn = turn;
-                work()
-            };
-            run_with(move |task| tasks.send(task).map_err(|_| DiskError::Cancelled), work).await
+    ) -> impl Future<Output = Result<T, DiskError>> {
+        erased(work, move |work| within(timeout, self.run_in_turn(work)))
+    }
+
+    async fn run_in_turn(&self, work: Work) -> Result<Output, DiskError> {
+        let mut turn = Arc::clone(&self.0).lock_owned().await;
+        let tasks = match turn.clone() {
+            Some(tasks) => tasks,
+            None => {
+                let (tasks, queue) = mpsc::channel::<Task>();
+                spawn(Box::new(move || queue.into_iter().for_each(|task| task())))?;
+                turn.insert(tasks).clone()
+            }
         };
-        tokio::time::timeout(timeout, work).await.unwrap_or(Err(DiskError::TimedOut(timeout)))
+        // The turn ends when the work does, even if the caller has timed out.
+        let work = move || {
+            let _turn = turn;
+            work()
+        };
+        run_with(move |task| tasks.send(task).map_err(|_| DiskError::Cancelled), Box::new(work)).await
     }
 }
 
@@ -129,8 +149,14 @@ impl KeptThread {
 /// That pool can be exhausted: when the DCS and DNS are both down, the host name lookups for failsafe requests hang in
 /// it. A disk probe would then find no thread, and a healthy primary would be stopped because its data seems
 /// unreadable.
-pub async fn run_on_new_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, DiskError> {
-    run_with(spawn, work).await
+pub fn run_on_new_thread<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> impl Future<Output = Result<T, DiskError>> {
+    erased(work, |work| run_with(spawn, work))
+}
+
+async fn within(timeout: Duration, run: impl Future<Output = Result<Output, DiskError>>) -> Result<Output, DiskError> {
+    tokio::time::timeout(timeout, run).await.unwrap_or(Err(DiskError::TimedOut(timeout)))
 }
 
 fn spawn(task: Task) -> Result<(), DiskError> {
@@ -142,10 +168,7 @@ fn spawn(task: Task) -> Result<(), DiskError> {
         .map_err(DiskError::Thread)
 }
 
-async fn run_with<T: Send + 'static>(
-    start: impl FnOnce(Task) -> Result<(), DiskError>,
-    work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, DiskError> {
+async fn run_with(start: impl FnOnce(Task) -> Result<(), DiskError>, work: Work) -> Result<Output, DiskError> {
     let (done, result) = oneshot::channel();
     // The caller may have timed out already.
     start(Box::new(move || drop(done.send(catch_unwind(AssertUnwindSafe(work))))))?;

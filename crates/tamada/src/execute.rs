@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::OptionFuture;
+use futures_util::future::{BoxFuture, OptionFuture};
 use tamada_api::client::Client;
 use tamada_core::types::status_message::NO_ACTION;
 use tamada_core::{Command, DcsWrite, Effect, Event, Exit, JobId, Note, NoteLevel, RequestId};
@@ -153,7 +153,7 @@ impl Executor {
 
     fn spawn(&self, work: impl Future<Output = Event> + Send + 'static) {
         // Ends with the effect. A panic ends the agent.
-        tokio::spawn(send_result(self.events.clone(), self.panicked.clone(), work));
+        tokio::spawn(send_result(self.events.clone(), self.panicked.clone(), Box::pin(work)));
     }
 
     /// Logs an unchanged status message once per `loop_wait`, which log monitoring relies on. HA cycles run more often
@@ -345,7 +345,7 @@ impl Executor {
 }
 
 /// Runs `work` and sends its event. If `work` panics, notifies `panicked`.
-async fn send_result(events: mpsc::Sender<Event>, panicked: Arc<Notify>, work: impl Future<Output = Event>) {
+async fn send_result(events: mpsc::Sender<Event>, panicked: Arc<Notify>, work: BoxFuture<'static, Event>) {
     let notifier = PanicNotifier(panicked);
     let event = work.await;
     drop(notifier);
@@ -462,9 +462,9 @@ mod tests {
     async fn only_a_panicking_task_is_reported() {
         let (events, mut inbox) = mpsc::channel(1);
         let panicked = Arc::new(Notify::new());
-        tokio::spawn(send_result(events.clone(), panicked.clone(), async { Event::CommandDone }));
+        tokio::spawn(send_result(events.clone(), panicked.clone(), Box::pin(async { Event::CommandDone })));
         assert_eq!(inbox.recv().await, Some(Event::CommandDone));
-        tokio::spawn(send_result(events, panicked.clone(), async { panic!("on purpose") }));
+        tokio::spawn(send_result(events, panicked.clone(), Box::pin(async { panic!("on purpose") })));
         panicked.notified().await;
         assert_eq!(inbox.recv().await, None);
     }

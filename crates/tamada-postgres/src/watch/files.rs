@@ -4,6 +4,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tamada_model::{PostgresConfig, Wait};
+use tamada_process::disk::{self, Output, Work};
 use tamada_process::table;
 
 use super::Watches;
@@ -13,11 +14,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 impl Watches {
     /// Runs `work` on a thread of its own, and waits for as long as that thread runs now and then.
-    pub(crate) async fn await_files<T: Send + 'static>(
-        &self,
-        config: &PostgresConfig,
-        work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, PgError> {
+    pub(crate) async fn await_files(&self, config: &PostgresConfig, work: Work) -> Result<Output, PgError> {
         let thread = Arc::new(OnceLock::new());
         let own = Arc::clone(&thread);
         let work = move || {
@@ -39,7 +36,7 @@ impl Watches {
             PgError::Stalled(watch.expire())
         };
         tokio::select! {
-            done = tamada_process::disk::run(Duration::MAX, work) => Ok(done?),
+            done = disk::run(Duration::MAX, work) => Ok(done?),
             error = stalled => Err(error),
         }
     }
