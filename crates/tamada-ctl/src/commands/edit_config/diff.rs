@@ -1,15 +1,25 @@
 //! The difference of two configurations, as a unified diff without file names.
 
-use similar::{Algorithm, TextDiff};
+use similar::algorithms::{Capture, Compact, Replace, myers};
+use similar::group_diff_ops;
+use similar::udiff::UnifiedHunkHeader;
 
 /// Lines of context around each change.
 const CONTEXT: usize = 3;
 
 /// Without a newline at the end.
 pub fn unified(before: &str, after: &str) -> String {
-    let difference = TextDiff::configure().algorithm(Algorithm::Myers).diff_lines(before, after);
-    let text = difference.unified_diff().context_radius(CONTEXT).header("", "").to_string();
-    text.trim_end_matches('\n').to_owned()
+    let [old, new] = [before, after].map(|text| Vec::from_iter(text.lines()));
+    // `TextDiff` would do this, and add all its algorithms to the binary.
+    let mut changes = Compact::new(Replace::new(Capture::new()), &old, &new);
+    let Ok(()) = myers::diff(&mut changes, &old, 0..old.len(), &new, 0..new.len());
+    let mut lines = Vec::new();
+    for hunk in group_diff_ops(changes.into_inner().into_inner().into_ops(), CONTEXT) {
+        lines.push(UnifiedHunkHeader::new(&hunk).to_string());
+        let changes = hunk.iter().flat_map(|change| change.iter_changes(&old, &new));
+        lines.extend(changes.map(|line| format!("{}{}", line.tag(), line.value())));
+    }
+    if lines.is_empty() { String::new() } else { format!("--- \n+++ \n{}", lines.join("\n")) }
 }
 
 /// Removed lines are red, and added lines are green.
@@ -26,6 +36,14 @@ pub fn coloured(before: &str, after: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_hunk_has_its_range_and_context() {
+        let before = "a\nb\nc\nd\ne\nf\ng\nh\ni\nj\n";
+        let hunks = "--- \n+++ \n@@ -1,4 +1,3 @@\n-a\n b\n c\n d\n@@ -8,3 +7,4 @@\n h\n i\n j\n+k";
+        assert_eq!(unified(before, &format!("{}k\n", &before[2..])), hunks);
+        assert_eq!(unified(before, before), "");
+    }
 
     #[test]
     fn headers_have_no_names() {
