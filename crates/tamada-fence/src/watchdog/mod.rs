@@ -154,7 +154,10 @@ impl Watchdog {
         let (commands, inbox) = channel();
         // Ends with the last handle. It is not restarted after a panic, when the state of the device is unknown.
         let thread = std::thread::Builder::new().name("watchdog".into()).stack_size(256 * 1024);
-        thread.spawn(move || runner.run_once("watchdog", || worker.run(&inbox)))?;
+        thread.spawn(move || {
+            runner.run_once("watchdog", || worker.run(&inbox));
+            worker.report_end();
+        })?;
         Ok(Self(commands))
     }
 
@@ -428,6 +431,14 @@ impl Worker {
             self.reported = state;
         }
     }
+
+    /// Without this, the core would go on leading with the last state that it was told.
+    fn report_end(&self) {
+        if self.is_required() {
+            // The receiver is gone if the agent has ended.
+            let _ = self.events.blocking_send(Event::Watchdog(WatchdogState::Failed("its thread has ended".into())));
+        }
+    }
 }
 
 impl Running {
@@ -481,6 +492,16 @@ mod tests {
             sent_at = sent_at + pause;
         }
         sent_at + counts
+    }
+
+    #[test]
+    fn the_core_learns_that_the_thread_of_a_required_watchdog_has_ended() {
+        let (events, mut received) = mpsc::channel(2);
+        let device = "/nonexistent".into();
+        let config = WatchdogConfig { mode: WatchdogMode::Required, device, ..WatchdogConfig::default() };
+        drop(Watchdog::start(events, &config, &Settings::default(), Runner::default()).unwrap());
+        let last = std::iter::from_fn(|| received.blocking_recv()).last();
+        assert!(matches!(last, Some(Event::Watchdog(WatchdogState::Failed(why))) if why == "its thread has ended"));
     }
 
     #[test]
