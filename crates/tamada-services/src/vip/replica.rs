@@ -50,7 +50,8 @@ impl Contender {
             opened.inspect_err(|error| tracing::error!("could not open the lock of virtual IP {vip}: {error}"));
         let task = opened.ok().map(|dcs| {
             // A restart keeps the lease, which is only replaced whole. Its deadline binds the address meanwhile.
-            let lock = Lock { dcs, name, addresses: addresses.clone(), updates, lease: None, may_hold: true };
+            let (addresses, own) = (addresses.clone(), runner.clone());
+            let lock = Lock { dcs, name, addresses, runner: own, updates, lease: None, may_hold: true };
             runner.spawn("vip-lock", lock, |lock| Box::pin(lock.run()))
         });
         Self { candidacy, addresses, task }
@@ -72,6 +73,7 @@ struct Lock {
     dcs: Arc<dyn Dcs>,
     name: MemberName,
     addresses: Addresses,
+    runner: Runner,
     updates: watch::Receiver<Candidacy>,
     lease: Option<HeldLease>,
     /// The key may name this member: after a restart of the agent, or after a write whose outcome is unknown.
@@ -80,7 +82,7 @@ struct Lock {
 
 impl Lock {
     async fn run(&mut self) {
-        let mut changed = self.dcs.changed();
+        let (mut changed, mut is_watching) = (self.dcs.changed(), true);
         let mut status = self.addresses.keeper().status();
         let mut barred_until = Mono::default();
         loop {
@@ -101,7 +103,11 @@ impl Lock {
             tokio::select! {
                 biased;
                 updated = self.updates.changed() => if updated.is_err() { break },
-                Ok(()) = changed.changed() => {}
+                changed = changed.changed(), if is_watching => if changed.is_err() {
+                    // From now on, a free lock is noticed only after the pause.
+                    self.runner.record_stop("dcs-watch", "its task for a virtual IP has ended");
+                    is_watching = false;
+                },
                 Ok(()) = status.changed() => {}
                 () = tokio::time::sleep(pause) => {}
             }
