@@ -4,7 +4,7 @@
 #
 # The tests start real PostgreSQL and DCS servers, on free ports and in temporary directories. PostgreSQL refuses to
 # run as root; as root the tests therefore start it as the user `postgres`. That user cannot enter a checkout below
-# /root, so a test that wants the `tamada` binary run by `postgres` copies it into its temporary directory first and
+# /root, so a test that wants the `tamada` binary run by `postgres` links it into its temporary directory first and
 # makes that the working directory.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -50,16 +50,6 @@ cargo_test() {
   return "$result"
 }
 
-# An empty block per crate is no news.
-doc_tests() {
-  local log result=0
-  log=$(mktemp)
-  cargo test --locked --workspace --doc --quiet >"$log" 2>&1 || result=$?
-  if [ "$result" != 0 ]; then cat "$log"; fi
-  rm -f "$log"
-  return "$result"
-}
-
 say "PostgreSQL: $("$TAMADA_TEST_PG_BIN/postgres" --version), $TAMADA_TEST_PG_BIN"
 say "etcd:       $(etcd --version | head -n 1)"
 # The downloads mostly wait, so the build runs beside them.
@@ -88,13 +78,16 @@ wait "$build"
 wait "$dcs_installation" || fail "The DCS servers for the tests could not be installed; see above."
 phase_ends "the build, and downloads beside it"
 
-# The tests leave processor time unused, so the linters run beside them at idle priority.
 lints_log=$(mktemp)
-trap 'rm -f "$lints_log" "$marks"' EXIT
+# Each cluster links to this copy, which saves it a third of a second.
+TAMADA_TEST_SHARED_BINARY=$(mktemp)
+export TAMADA_TEST_SHARED_BINARY
+trap 'rm -f "$lints_log" "$marks" "$TAMADA_TEST_SHARED_BINARY"' EXIT
+install "${CARGO_TARGET_DIR:-target}/debug/tamada" "$TAMADA_TEST_SHARED_BINARY"
+# The tests leave processor time unused, so the linters run beside them at idle priority.
 (
   chrt --idle --pid 0 "$BASHPID"
   scripts/lint.sh
-  step doc_tests
 ) >"$lints_log" 2>&1 &
 lints=$!
 

@@ -101,6 +101,15 @@ pub fn in_own_session(command: &mut Command) {
     unsafe { command.pre_exec(|| Ok(rustix::process::setsid().map(drop)?)) };
 }
 
+/// Gives a cluster a binary of its own, which the test may change.
+pub fn copy_binary(base: &Path) {
+    // Copied by `cp`: a child forked by another test could inherit a descriptor open for writing, and exec would fail
+    // with ETXTBSY.
+    let mut copy = Command::new("cp");
+    copy.args(["--remove-destination", env!("CARGO_BIN_EXE_tamada")]).arg(base.join("tamada"));
+    assert!(copy.status().expect("cp is installed").success(), "the binary was built");
+}
+
 pub fn member_name(index: usize) -> String {
     char::from(b'a' + index as u8).to_string()
 }
@@ -157,10 +166,11 @@ impl TestCluster {
         let created_at = clock();
         let _ = fs::remove_dir_all(&base);
         fs::create_dir_all(&base).expect("a temporary directory");
-        // Copied by `cp`: a child forked by another test could inherit a descriptor open for writing, and exec would
-        // fail with ETXTBSY.
-        let copied = Command::new("cp").arg(env!("CARGO_BIN_EXE_tamada")).arg(base.join("tamada")).status();
-        assert!(copied.expect("cp is installed").success(), "the binary was built");
+        // `make test` provides one copy for all clusters.
+        let shared = std::env::var_os("TAMADA_TEST_SHARED_BINARY");
+        if shared.is_none_or(|shared| fs::hard_link(shared, base.join("tamada")).is_err()) {
+            copy_binary(&base);
+        }
         let user = user();
         if user.is_other {
             std::os::unix::fs::chown(&base, Some(user.uid), Some(user.gid)).expect("root can change the owner");

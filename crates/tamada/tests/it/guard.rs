@@ -21,7 +21,10 @@ fn pair(kind: DcsKind) -> (TestCluster, usize, usize) {
 }
 
 fn pair_with(kind: DcsKind, extra: &str) -> (TestCluster, usize, usize) {
-    let mut cluster = TestCluster::with_short_ttl(kind, 2);
+    start_pair(TestCluster::with_short_ttl(kind, 2), extra)
+}
+
+fn start_pair(mut cluster: TestCluster, extra: &str) -> (TestCluster, usize, usize) {
     (0..2).for_each(|at| cluster.write_configuration(at, extra));
     cluster.start_all();
     let leader = cluster.wait_for_cluster(1);
@@ -227,7 +230,9 @@ fn a_killed_or_frozen_guard_is_replaced() {
 #[test]
 fn a_member_without_its_required_guard_gives_up_the_lock() {
     use std::os::unix::fs::PermissionsExt;
-    let (cluster, old, new) = pair_with(DcsKind::Etcd, "guard: {mode: required}");
+    let cluster = TestCluster::with_short_ttl(DcsKind::Etcd, 2);
+    crate::cluster::copy_binary(&cluster.base);
+    let (cluster, old, new) = start_pair(cluster, "guard: {mode: required}");
     cluster.sql(old, "insert into t values (1)").expect("the primary is writable");
     // No new guard can be started from the binary, while running processes continue.
     fs::set_permissions(cluster.base.join("tamada"), fs::Permissions::from_mode(0o600)).expect("the file is writable");
