@@ -37,7 +37,11 @@ impl Postgres {
             return;
         }
         match self.set_failover(name).await {
-            Ok(()) => tracing::info!("the consumer of the logical slot {name} now waits for the standbys"),
+            Ok(()) => {
+                // With the old list, the next round would wait for the slot again, which its consumer has taken back.
+                self.0.server.with(|server| server.slots = None);
+                tracing::info!("the consumer of the logical slot {name} now waits for the standbys");
+            }
             Err(error) => {
                 self.slot_copies(|copies| copies.hold_retries.insert(name.clone(), Deadline::after(RETRY)));
                 let why = error.with_causes();

@@ -15,6 +15,8 @@ const WITNESS: usize = 2;
 const SUBSCRIBER: usize = 3;
 const SUBSCRIBE: &str = "create subscription shop connection 'host=10.0.0.1,10.0.0.2 user=feed password=feed \
     dbname=postgres target_session_attrs=read-write connect_timeout=2' publication shop";
+const MAKE_PERMANENT: &str = "tamadactl edit-config --force -s pause=null \
+    -s 'slots.shop={type: logical, database: postgres, plugin: pgoutput}'";
 const ROWS: &str = "select string_agg(n::text, ' ' order by n) from t";
 
 /// Runs each statement once, in a transaction of its own, and returns the output.
@@ -39,6 +41,12 @@ fn gaps(hosts: &Hosts, host: usize) -> Vec<String> {
 
 /// Subscribes with the defaults, and makes the slot permanent afterwards. Returns the leader.
 fn subscribe(hosts: &mut Hosts, major: u32) -> usize {
+    let primary = subscribe_in_a_pause(hosts, major);
+    hosts.succeeds(primary, MAKE_PERMANENT);
+    primary
+}
+
+fn subscribe_in_a_pause(hosts: &mut Hosts, major: u32) -> usize {
     let majors = std::env::var("TAMADA_TEST_MAJORS").expect("scripts/test-servers.sh sets TAMADA_TEST_MAJORS");
     let bin = format!("{majors}/{major}/bin");
     hosts.succeeds(0, "tamada init --name main db1=10.0.0.1 db2=10.0.0.2 --witness 10.0.0.3");
@@ -65,8 +73,6 @@ fn subscribe(hosts: &mut Hosts, major: u32) -> usize {
     execute(hosts, SUBSCRIBER, &[SUBSCRIBE]);
     await_value(hosts, SUBSCRIBER, "select srsubstate from pg_subscription_rel", "r");
     wait("doctor names the slot", || doctor(hosts, primary).find("the logical slot shop exists only on"));
-    let slot = "slots.shop={type: logical, database: postgres, plugin: pgoutput}";
-    hosts.succeeds(primary, &format!("tamadactl edit-config --force -s '{slot}' -s pause=null"));
     primary
 }
 
@@ -178,7 +184,12 @@ fn the_wal_that_a_subscription_has_missed_is_reported_until_it_is_made_again() {
 #[ignore = "make test-all"]
 fn postgresql_copies_a_permanent_slot_beside_a_failover_slot() {
     on_hosts(4, |mut hosts| {
-        let first = subscribe(&mut hosts, 17);
+        let first = subscribe_in_a_pause(&mut hosts, 17);
+        // A copy from before the leader has set `failover` would get the flag only after a promotion.
+        hosts.cluster.freeze_agent(1 - first);
+        wait("the other voters store the change", || hosts.run(first, MAKE_PERMANENT).ok());
+        await_value(&hosts, first, "select failover from pg_replication_slots where slot_name = 'shop'", "t");
+        hosts.cluster.thaw_agent(1 - first);
         await_copy(&hosts, 1 - first, Copied::Has(1, "failover and not synced"));
         execute(&hosts, first, &["create publication nothing"]);
         let second = SUBSCRIBE
