@@ -156,7 +156,7 @@ impl Watchdog {
         let thread = std::thread::Builder::new().name("watchdog".into()).stack_size(256 * 1024);
         thread.spawn(move || {
             runner.run_once("watchdog", || worker.run(&inbox));
-            worker.report_end();
+            worker.report_end(&inbox);
         })?;
         Ok(Self(commands))
     }
@@ -433,10 +433,20 @@ impl Worker {
     }
 
     /// Without this, the core would go on leading with the last state that it was told.
-    fn report_end(&self) {
-        if self.is_required() {
+    fn report_end(self, commands: &Receiver<Command>) {
+        let (events, mode) = (self.events.clone(), self.config.mode);
+        drop(self);
+        let reloaded = commands.iter().filter_map(|command| match command {
+            Command::Configure(config, _) => Some(config.mode),
+            _ => None,
+        });
+        for mode in [mode].into_iter().chain(reloaded) {
+            let state = match mode {
+                WatchdogMode::Required => WatchdogState::Failed("its thread has ended".into()),
+                WatchdogMode::Off | WatchdogMode::Automatic => WatchdogState::NotRequired,
+            };
             // The receiver is gone if the agent has ended.
-            let _ = self.events.blocking_send(Event::Watchdog(WatchdogState::Failed("its thread has ended".into())));
+            let _ = events.blocking_send(Event::Watchdog(state));
         }
     }
 }
