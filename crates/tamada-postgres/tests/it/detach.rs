@@ -10,7 +10,6 @@ async fn until_true(node: &Node, query: &str) {
 }
 
 #[tokio::test]
-#[ignore = "make test-all"]
 async fn a_standby_whose_replay_waits_is_detached_and_keeps_what_it_received() {
     for event in ["RecoveryPause", "RecoveryApplyDelay"] {
         let a = Node::primary("a").await;
@@ -63,7 +62,6 @@ async fn no_receiver_starts_after_a_detachment_that_races_with_reconnections() {
 }
 
 #[tokio::test]
-#[ignore = "make test-all"]
 async fn a_detachment_fails_if_the_server_ignores_the_reload() {
     let a = Node::primary("a").await;
     let b = Node::standby_of(&a, "b").await;

@@ -251,7 +251,6 @@ async fn a_killed_pg_upgrade_is_undone_by_the_next_agent() {
 }
 
 #[tokio::test]
-#[ignore = "make test-all"]
 async fn a_check_names_the_obstacle_and_leaves_nothing() {
     let archives =
         |config: &mut PostgresConfig, _: &Path| drop(config.parameters.insert("archive_mode".into(), "on".into()));

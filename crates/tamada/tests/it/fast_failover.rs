@@ -153,7 +153,6 @@ fn three_members_on_the_embedded_store() {
 }
 
 #[test]
-#[ignore = "make test-all"]
 fn two_members_and_a_witness() {
     fails_over(WITH_WITNESS, 2, "on");
 }
@@ -216,7 +215,6 @@ fn doctor_waits_for_a_switchover_and_names_a_lost_host_once() {
 }
 
 #[test]
-#[ignore = "make test-all"]
 fn queries_that_block_replay_on_all_standbys_are_ended() {
     fails_over_with_blocked_replay("quorum");
 }
@@ -254,7 +252,6 @@ fn fails_over_with_blocked_replay(mode: &str) {
 
 /// One standby loses the primary, and marks `sync`. The primary cancels that.
 #[test]
-#[ignore = "make test-all"]
 fn a_false_alarm_keeps_the_primary_and_a_real_failure_follows() {
     with_machines(|| {
         let (cluster, primary) = start(DcsKind::Etcd, 3, "quorum");

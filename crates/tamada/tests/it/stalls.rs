@@ -132,7 +132,6 @@ fn a_stalled_replica_is_no_successor_and_a_manual_failover_fences_a_stopped_post
 }
 
 #[test]
-#[ignore = "make test-all"]
 fn a_replica_with_a_stopped_process_leaves_the_quorum_and_returns() {
     let mut cluster = TestCluster::new(DcsKind::Etcd, 3);
     cluster.start_all();
@@ -212,7 +211,6 @@ fn a_leader_whose_disk_hangs_before_any_standby_is_synchronous_hands_over() {
 }
 
 #[test]
-#[ignore = "make test-all"]
 fn a_lock_queue_that_fills_the_connection_table_is_no_stall() {
     let mut cluster = TestCluster::new(DcsKind::Etcd, 2);
     cluster.start_all();
@@ -220,9 +218,11 @@ fn a_lock_queue_that_fills_the_connection_table_is_no_stall() {
     cluster.configure(leader, &json!({"primary_stall_timeout": 4}));
     cluster.sql(leader, "create table t (n int)").expect("commits are acknowledged");
     let postmaster = cluster.postmaster(leader);
-    let clients: Vec<Child> =
-        (0..60).map(|_| start_client(&cluster, leader, "begin; lock t; select pg_sleep(600)")).collect();
+    let queue = || start_client(&cluster, leader, "begin; lock t; select pg_sleep(600)");
+    let mut clients: Vec<Child> = (0..60).map(|_| queue()).collect();
     wait("no connection slot is left", || {
+        // A short connection may have had a slot while the last of them was refused.
+        clients.push(queue());
         cluster.sql(leader, "select 1").err().filter(|error| error.contains("too many clients"))
     });
     let unhealthy = || Some(code(&cluster, leader, "/primary")).filter(|code| *code != Some(200));

@@ -109,12 +109,11 @@ fn a_backup_is_taken_once_although_its_agent_is_killed() {
 }
 
 #[test]
-#[ignore = "make test-all"]
 fn a_scheduled_backup_survives_a_switchover_and_a_failover() {
     Hosts::with_a_past(|mut hosts| {
         let leader = set_up(&hosts);
         touch(&hosts, "before");
-        ctl(&hosts, r#"edit-config --force -s "backup.schedule.diff=$(date -u -d '70 seconds' '+%-M %-H') * * *""#);
+        ctl(&hosts, r#"edit-config --force -s "backup.schedule.diff=$(date -u -d '85 seconds' '+%-M %-H') * * *""#);
         let pid = held_process(&hosts);
         touch(&hosts, "before");
         hosts.switch_over(OPERATOR);
@@ -130,7 +129,6 @@ fn a_scheduled_backup_survives_a_switchover_and_a_failover() {
 }
 
 #[test]
-#[ignore = "make test-all"]
 fn a_backup_that_hangs_is_cancelled_or_fails_and_a_replica_verifies() {
     Hosts::with_a_past(|hosts| {
         let leader = set_up(&hosts);

@@ -89,7 +89,6 @@ fn an_aborted_upgrade_leaves_the_old_version_and_can_be_repeated() {
 }
 
 #[test]
-#[ignore = "make test-all"]
 fn a_rollback_promotes_the_reserve_and_clones_the_others() {
     with_a_past(|hosts, primary| {
         let [_, reserve] = standbys(primary);

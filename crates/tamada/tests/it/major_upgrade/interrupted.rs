@@ -1,5 +1,6 @@
 //! An upgrade in which an agent is killed, or the leader's host is lost, in each phase. The cluster has a tablespace, a
-//! separate `pg_wal`, an unlogged table and backups, and a client writes throughout.
+//! separate `pg_wal` and an unlogged table, and a client writes throughout. In the slow cases it has backups too, and
+//! fails over and is recovered afterwards.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -37,6 +38,7 @@ enum Victim {
 struct Run {
     hosts: Hosts,
     members: usize,
+    has_backups: bool,
 }
 
 fn variable(name: &str) -> String {
@@ -44,12 +46,14 @@ fn variable(name: &str) -> String {
 }
 
 impl Run {
-    fn start(mut hosts: Hosts, layout: Layout) -> Self {
+    fn start(mut hosts: Hosts, layout: Layout, has_backups: bool) -> Self {
         let (base, members) = (hosts.cluster.base.clone(), if layout == Layout::Witness { 2 } else { 3 });
-        let pgbackrest = variable("TAMADA_TEST_NEW_PGBACKREST_BIN");
-        hosts.succeeds(0, &format!("cd .. && mkdir repository space && ln -s {pgbackrest}/pgbackrest ."));
+        hosts.succeeds(0, "mkdir ../repository ../space");
+        if has_backups {
+            hosts.succeeds(0, &format!("ln -s {}/pgbackrest ..", variable("TAMADA_TEST_NEW_PGBACKREST_BIN")));
+        }
         let third = if layout == Layout::Witness { "--witness 10.0.0.3" } else { "db3=10.0.0.3" };
-        let backups = format!("--backup-repo {}/repository", base.display());
+        let backups = if has_backups { format!("--backup-repo {}/repository", base.display()) } else { String::new() };
         hosts.succeeds(0, &format!("tamada init --name main db1=10.0.0.1 db2=10.0.0.2 {third} {backups}"));
         if layout == Layout::Etcd {
             let etcd = format!("exec etcd --listen-client-urls http://{ETCD} --advertise-client-urls http://{ETCD}");
@@ -75,16 +79,20 @@ impl Run {
         if layout == Layout::Witness {
             hosts.set_up(2, "witness");
         }
-        let run = Self { hosts, members };
-        // pgBackRest fails if a tablespace is created during a backup.
-        wait("the first backup", || run.hosts.cluster.log(run.leader()).find("finished the full backup"));
+        let run = Self { hosts, members, has_backups };
+        if has_backups {
+            // pgBackRest fails if a tablespace is created during a backup.
+            wait("the first backup", || run.hosts.cluster.log(run.leader()).find("finished the full backup"));
+        }
         run.sql(&format!("create tablespace space location '{}/space/one'", base.display()));
         run.sql(
             "create table beat (n text primary key); create unlogged table scratch (n int primary key); \
              create table far tablespace space as select generate_series(1, 5000) n; create index on far (n); \
              insert into scratch values (1)",
         );
-        run.hosts.succeeds(0, "tamadactl backup");
+        if has_backups {
+            run.hosts.succeeds(0, "tamadactl backup");
+        }
         run.hosts.switch_over(0);
         run
     }
@@ -140,7 +148,11 @@ impl Run {
             self.hosts.succeeds(host, &format!("touch ../writing; export PGHOST={SOCKETS}; {client}"));
         }
         wait("the client commits", || fs::metadata(self.hosts.cluster.base.join("acknowledged")).ok());
-        let option = if self.members == 3 { format!("--reserve {}", NAMES[reserve]) } else { String::new() };
+        let option = match (self.members, self.has_backups) {
+            (3, _) => format!("--reserve {}", NAMES[reserve]),
+            (_, true) => String::new(),
+            (_, false) => "--without-backup".to_owned(),
+        };
         self.hosts.succeeds(standby, &format!("tamadactl upgrade --to 18 --force {option} >../upgrade.log 2>&1 &"));
         self.await_phase(leader, phase);
         let host = match victim {
@@ -213,16 +225,30 @@ impl Run {
     }
 }
 
-fn upgrade(layout: Layout, victim: Victim, phase: &str) {
+fn upgrade(run: &mut Run, victim: Victim, phase: &str) {
+    run.interrupt(victim, phase);
+    let major = run.await_end();
+    eprintln!("the cluster has ended with version {major}");
+    assert!(major == "18" || !matches!(phase, "committed" | "starting" | "finishing"));
+    run.assert_equal_and_sound(major);
+}
+
+fn upgrade_and_recover(layout: Layout, victim: Victim, phase: &str) {
     on_hosts(4, |hosts| {
-        let mut run = Run::start(hosts, layout);
-        run.interrupt(victim, phase);
-        let major = run.await_end();
-        eprintln!("the cluster has ended with version {major}");
-        assert!(major == "18" || !matches!(phase, "committed" | "starting" | "finishing"));
-        run.assert_equal_and_sound(major);
+        let mut run = Run::start(hosts, layout, true);
+        upgrade(&mut run, victim, phase);
         run.fail_over_and_recover();
     });
+}
+
+#[test]
+fn the_leaders_host_is_lost_before_the_commit() {
+    on_hosts(4, |hosts| upgrade(&mut Run::start(hosts, Layout::Witness, false), Victim::LeadersHost, "upgrading"));
+}
+
+#[test]
+fn the_leaders_agent_is_killed_after_the_commit() {
+    on_hosts(4, |hosts| upgrade(&mut Run::start(hosts, Layout::Witness, false), Victim::Leader, "committed"));
 }
 
 macro_rules! cases {
@@ -234,7 +260,7 @@ macro_rules! cases {
             #[test]
             #[ignore = "make test-all"]
             fn $phase() {
-                super::upgrade(super::Layout::$layout, super::Victim::$victim, stringify!($phase));
+                super::upgrade_and_recover(super::Layout::$layout, super::Victim::$victim, stringify!($phase));
             }
         )+}
     };

@@ -6,7 +6,6 @@ use crate::fast_failover::{LONG_TTL, enable, isolate, successor};
 use crate::testbed::namespaces::with_machines;
 
 #[test]
-#[ignore = "make test-all"]
 fn the_address_moves_while_the_former_owners_lease_runs() {
     with_machines(|| {
         // Both hosts may have the address for a moment, so its owners are not watched.
