@@ -119,7 +119,9 @@ async fn wait_for_all(ctx: &mut Context, before: &NamedCluster, action: Action) 
         let behind = behind(before, &now, action);
         Ok(if behind.is_empty() { Poll::Done(behind) } else { Poll::Incomplete(behind) })
     };
-    let behind = Follower::new(Duration::from_secs(loop_wait.saturating_add(1))).until(ctx, before, check).await?;
+    let stored = format!("the {verb} is stored: some members may follow it already, and all do when the DCS is back");
+    let mut follower = Follower::new(Duration::from_secs(loop_wait.saturating_add(1))).with_outage_hint(stored);
+    let behind = follower.until(ctx, before, check).await?;
     if behind.is_empty() {
         print_success(ctx, action);
         return Ok(());

@@ -250,8 +250,9 @@ impl Rolling<'_> {
         }
     }
 
+    /// Outlasts an outage of the DCS, as the waits within a step do.
     async fn read(&self, ctx: &mut Context) -> Result<NamedCluster, String> {
-        ctx.read_again(self.named).await.map_err(reason)
+        Follower::new(self.timeout()).until(ctx, self.named, async |_, now| Ok(Poll::Done(now))).await.map_err(reason)
     }
 
     async fn read_unchanged_cluster(&self, ctx: &mut Context) -> Result<NamedCluster, String> {
