@@ -4,6 +4,7 @@ mod dcs;
 mod fast_failover;
 mod membership;
 mod partitions;
+mod power_loss;
 mod promotions;
 mod seeds;
 mod sites;
