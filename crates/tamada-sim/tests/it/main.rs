@@ -14,6 +14,11 @@ mod stalls;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use tamada_sim::script::Timeouts;
+
+/// The timeouts that `tamada init` writes.
+const INIT: Timeouts = Timeouts { ttl: 3.0, loop_wait: 1.0, retry_timeout: 1.0 };
+
 /// Checks all items on all CPUs, and returns the failure messages.
 fn check_in_parallel<T: Sync>(items: &[T], check: impl Fn(&T) -> Option<String> + Sync) -> Vec<String> {
     let next = AtomicUsize::new(0);

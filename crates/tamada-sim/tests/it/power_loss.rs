@@ -6,16 +6,15 @@ use tamada_sim::Host;
 use tamada_sim::fault::{Fault, PlannedFault};
 use tamada_sim::mutant::Mutation;
 use tamada_sim::net::{Endpoint, LinkFault, Rule, Traffic};
-use tamada_sim::script::{Script, Synchronous, Timeouts};
+use tamada_sim::script::{Script, Synchronous};
 use tamada_sim::trace::Trace;
 use tamada_sim::world::World;
 
-use crate::check_in_parallel;
+use crate::{INIT, check_in_parallel};
 
 /// By then all members are up and in the quorum.
 const BEGIN: Duration = Duration::from_secs(45);
 const OUTAGE: Duration = Duration::from_secs(60);
-const INIT: Timeouts = Timeouts { ttl: 3.0, loop_wait: 1.0, retry_timeout: 1.0 };
 
 /// The standby that stays up lacks the last commits, and waits for the other's vote.
 #[test]

@@ -10,11 +10,10 @@ use tamada_sim::script::{Script, Synchronous, Timeouts};
 use tamada_sim::trace::Trace;
 use tamada_sim::world::World;
 
-use crate::check_in_parallel;
+use crate::{INIT, check_in_parallel};
 
 /// By then all members are up and the standbys are synchronous.
 const BEGIN: Duration = Duration::from_secs(45);
-const INIT: Timeouts = Timeouts { ttl: 3.0, loop_wait: 1.0, retry_timeout: 1.0 };
 
 fn stalls(standby: Host) -> [Fault; 4] {
     let cut = |from, to| {

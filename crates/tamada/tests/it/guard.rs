@@ -17,11 +17,7 @@ use crate::processes::{self, children, is_gone, processes_in};
 
 /// A leader and a replica, and a table to write to.
 fn pair(kind: DcsKind) -> (TestCluster, usize, usize) {
-    pair_with(kind, "")
-}
-
-fn pair_with(kind: DcsKind, extra: &str) -> (TestCluster, usize, usize) {
-    start_pair(TestCluster::with_short_ttl(kind, 2), extra)
+    start_pair(TestCluster::with_short_ttl(kind, 2), "")
 }
 
 fn start_pair(mut cluster: TestCluster, extra: &str) -> (TestCluster, usize, usize) {
