@@ -1,5 +1,7 @@
 //! How a command fails: the message and the exit code.
 
+use tamada_model::Blocker;
+
 pub const OTHER_HOST_HINT: &str = "run this on a database host of the cluster, or name a member's file with -c";
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -19,6 +21,11 @@ pub enum Failure {
 impl Failure {
     pub fn command(message: impl Into<String>) -> Self {
         Failure::Command(message.into())
+    }
+
+    /// The refusal of a command that may not begin during another operation.
+    pub fn blocked(blocker: Blocker) -> Self {
+        Failure::Command(format!("Nothing was changed, because {}", blocker.cause)).with_hints([blocker.remedy])
     }
 
     /// Adds a `Hint:` line for each to an error message.

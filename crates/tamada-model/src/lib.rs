@@ -57,7 +57,7 @@ pub use job::*;
 pub use lineage::*;
 pub use member::*;
 pub use names::*;
-pub use operation::Operation;
+pub use operation::*;
 pub use pitr::*;
 pub use position::*;
 pub use postgres::*;

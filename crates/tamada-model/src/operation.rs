@@ -1,5 +1,9 @@
 //! The operations that involve every member, and that the agents resume from a DCS key.
 
+mod table;
+
+pub use table::{Action, Blocker, Ongoing};
+
 use crate::{Cluster, KeyVersion, Pitr, Upgrade, Versioned};
 
 /// The value of an operation's key.
@@ -23,12 +27,6 @@ impl Cluster {
     /// The major upgrade, check or rollback in progress.
     pub fn active_upgrade(&self) -> Option<&Versioned<Upgrade>> {
         self.upgrade.as_ref().filter(|key| key.value.phase.is_active())
-    }
-
-    /// The upgrade that rules out a switchover, a restart, a reinitialization and the removal of a member.
-    pub fn exclusive_upgrade(&self) -> Option<&Upgrade> {
-        let upgrade = &self.active_upgrade()?.value;
-        (!upgrade.plan.options.check_only && upgrade.phase != crate::UpgradePhase::Finishing).then_some(upgrade)
     }
 
     /// The reserve that has taken over in a rollback, if it is absent and no running member could succeed it.

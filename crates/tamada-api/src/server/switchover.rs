@@ -13,7 +13,7 @@ use serde_json::Value;
 use tamada_model::citus;
 use tamada_model::document::{boolean, scalar_text, truthy};
 use tamada_model::{
-    CandidateLimits, CandidateRule, Cluster, Document, FailoverKind, FailoverRequest, Member, MemberName, Mono,
+    Action, CandidateLimits, CandidateRule, Cluster, Document, FailoverKind, FailoverRequest, Member, MemberName, Mono,
     Obstacle, PeerResponse, Reply, ReplyBody, Report, Request, Site, WalBytes, Wall,
 };
 use tokio::sync::watch;
@@ -51,8 +51,9 @@ impl<D: AgentHandle> Server<D> {
         let cluster = report.cluster.clone().filter(|_| report.is_fresh(self.agent.now().mono));
         // The request cannot be checked without a recent view of the cluster.
         let cluster = cluster.ok_or(ApiResponse::ErrorPage(StatusCode::SERVICE_UNAVAILABLE))?;
-        if kind == FailoverKind::Switchover && cluster.exclusive_upgrade().is_some() {
-            return Err(ApiResponse::text(StatusCode::PRECONDITION_FAILED, "a major upgrade is in progress"));
+        if let Some(blocker) = cluster.blocker(Action::Switchover).filter(|_| kind == FailoverKind::Switchover) {
+            let refusal = ApiResponse::text(StatusCode::PRECONDITION_FAILED, blocker.ongoing.text());
+            return Err(ApiResponse::WithWarnings(Box::new(refusal), vec![blocker.to_string()]));
         }
         if let Some(Err(obstacle)) = request.site.as_ref().map(|site| cluster.check_switchover_to(site)) {
             let refusal = format!("switchover is not possible: {obstacle}");

@@ -2,7 +2,8 @@
 //! come here: the agent sees them in its next read.
 
 use tamada_model::{
-    CloneSource, Cluster, Job, JobEnd, Member, Reinitialize, Reply, Request, RestartConditions, ScheduledRestart,
+    Action, CloneSource, Cluster, Job, JobEnd, Member, Ongoing, Reinitialize, Reply, Request, RestartConditions,
+    ScheduledRestart,
 };
 
 use crate::rules::restart::{conditions_hold, job};
@@ -26,11 +27,9 @@ pub enum Response {
 pub fn serve(view: &View<'_>, request: &Request, busy: Option<&str>) -> Response {
     let busy = busy.or(unfinished_operation(view));
     match request {
-        // Not even `force` overrides this.
-        Request::Restart(_) | Request::Reinitialize(_) if is_held_by_upgrade(view) => {
-            Response::Reply(Reply::text(503, "a major upgrade is under way, or keeps this member as its reserve"))
+        Request::Restart(conditions) => {
+            refusal(view, Action::Restart).unwrap_or_else(|| restart(view, conditions, busy))
         }
-        Request::Restart(conditions) => restart(view, conditions, busy),
         Request::ScheduleRestart(conditions, schedule) => {
             if view.settings.pause {
                 return Response::Reply(Reply::text(500, "Can't schedule restart in the paused state"));
@@ -48,7 +47,9 @@ pub fn serve(view: &View<'_>, request: &Request, busy: Option<&str>) -> Response
             Response::Reply(Reply::text(404, "no restarts are scheduled"))
         }
         Request::CancelScheduledRestart => Response::SetScheduledRestart(None),
-        Request::Reinitialize(options) => reinitialize(view, *options, busy),
+        Request::Reinitialize(options) => {
+            refusal(view, Action::Reinit).unwrap_or_else(|| reinitialize(view, *options, busy))
+        }
         Request::SetFailover(_)
         | Request::ClearFailover
         | Request::PatchConfig(_)
@@ -60,8 +61,15 @@ pub fn serve(view: &View<'_>, request: &Request, busy: Option<&str>) -> Response
     }
 }
 
-fn is_held_by_upgrade(view: &View<'_>) -> bool {
-    upgrade::forbids_start(view) || view.cluster().is_some_and(|cluster| cluster.exclusive_upgrade().is_some())
+/// Not even `force` overrides this. The way to end the operation goes into a header, because clients compare the body.
+fn refusal(view: &View<'_>, action: Action) -> Option<Response> {
+    let blocker = view.cluster().and_then(|cluster| cluster.blocker(action));
+    let reply = match &blocker {
+        None if !upgrade::forbids_start(view) => return None,
+        Some(blocker) if blocker.ongoing == Ongoing::Recovery => in_progress("point-in-time recovery"),
+        Some(_) | None => Reply::text(503, "a major upgrade is under way, or keeps this member as its reserve"),
+    };
+    Some(Response::Reply(Reply { warnings: blocker.iter().map(ToString::to_string).collect(), ..reply }))
 }
 
 /// An operation that is in progress although no job runs. PostgreSQL must not be started or replaced during it.
@@ -72,8 +80,6 @@ fn unfinished_operation(view: &View<'_>) -> Option<&'static str> {
         Some("demotion")
     } else if view.state.bootstrap.stage.is_some() {
         Some("bootstrap")
-    } else if view.cluster().is_some_and(|cluster| cluster.active_pitr().is_some()) {
-        Some("point-in-time recovery")
     } else {
         None
     }

@@ -1,24 +1,53 @@
-//! Generates the list of commands in `docs/reference/tamadactl.md`, and checks that it is current.
+//! Generates the list of commands in `docs/reference/tamadactl.md` and the table of what may run during what, and checks
+//! that they are current.
 
 use clap::{Arg, Command};
+use tamada_model::{Action, Ongoing};
 
-const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/tamadactl.md");
-const BEGIN: &str = "<!-- Generated from crates/tamada-ctl/src/cli/commands.rs; do not edit. -->\n";
 const END: &str = "<!-- End of the generated part. -->\n";
 
 #[test]
 fn the_reference_page_is_current() {
-    let page = std::fs::read_to_string(PAGE).unwrap();
-    let (before, rest) = page.split_once(BEGIN).expect("the page has the opening marker");
-    let (_, after) = rest.split_once(END).expect("the page has the closing marker");
-    let current = format!("{before}{BEGIN}{}\n{END}{after}", sections(&mut super::definition("tamadactl")));
-    if std::env::var_os("UPDATE_DOCS").is_some() {
-        return std::fs::write(PAGE, current).unwrap();
+    let commands = sections(&mut super::definition("tamadactl"));
+    assert_current("docs/reference/tamadactl.md", "crates/tamada-ctl/src/cli/commands.rs", &commands);
+}
+
+#[test]
+fn the_table_of_concurrent_operations_is_current() {
+    let row = |ongoing| {
+        let [refused, permitted] = [false, true].map(|is_permitted| {
+            let actions = Action::ALL.into_iter().filter(|action| action.permits(ongoing) == is_permitted);
+            actions.map(|action| format!("`{}`", action.command())).collect::<Vec<_>>().join(", ")
+        });
+        format!("| {} | {refused} | {permitted} |\n", heading(ongoing))
+    };
+    let table = format!("\n| While | Refused | Permitted |\n|---|---|---|\n{}", Ongoing::ALL.map(row).concat());
+    assert_current("docs/operate/concurrent-operations.md", "crates/tamada-model/src/operation/table.rs", &table);
+}
+
+fn heading(ongoing: Ongoing) -> &'static str {
+    match ongoing {
+        Ongoing::Recovery => "a point-in-time recovery runs or waits",
+        Ongoing::UpgradeCheck => "`upgrade --check` runs",
+        Ongoing::UpgradePreparing => "an upgrade runs its checks",
+        Ongoing::UpgradeStopped => "an upgrade or a rollback has paused writes",
+        Ongoing::UpgradeFinishing => "an upgrade gathers statistics",
+        Ongoing::Reserve => "an upgrade keeps a reserve",
+        Ongoing::Unfinalized => "an upgrade waits to be finalized",
     }
-    assert!(
-        page == current,
-        "docs/reference/tamadactl.md is stale; run `UPDATE_DOCS=1 cargo test -p tamada-ctl --lib`"
-    );
+}
+
+fn assert_current(name: &str, source: &str, generated: &str) {
+    let path = format!("{}/../../{name}", env!("CARGO_MANIFEST_DIR"));
+    let begin = format!("<!-- Generated from {source}; do not edit. -->\n");
+    let page = std::fs::read_to_string(&path).unwrap();
+    let (before, rest) = page.split_once(&begin).expect("the page has the opening marker");
+    let (_, after) = rest.split_once(END).expect("the page has the closing marker");
+    let current = format!("{before}{begin}{generated}\n{END}{after}");
+    if std::env::var_os("UPDATE_DOCS").is_some() {
+        return std::fs::write(path, current).unwrap();
+    }
+    assert!(page == current, "{name} is stale; run `UPDATE_DOCS=1 cargo test -p tamada-ctl --lib`");
 }
 
 fn sections(command: &mut Command) -> String {

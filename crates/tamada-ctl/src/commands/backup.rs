@@ -5,7 +5,7 @@ use std::time::Duration;
 use tamada_dcs::{Change, key};
 use tamada_diagnose::backups::Problem;
 use tamada_diagnose::{NamedCluster, backups as text};
-use tamada_model::{Cluster, MemberName};
+use tamada_model::{Action, Cluster, MemberName};
 use tamada_wire::backup_tasks::{BackupTasks, Outcome, Reason, Request, Task};
 
 use crate::cli::{Args, BACKUPS_VERBS, CANCEL, CLUSTER, MEMBER, TYPE};
@@ -93,10 +93,8 @@ fn check_obstacles(named: &NamedCluster, task: Task, member: Option<&str>) -> Re
 
 fn obstacle(named: &NamedCluster, task: Task, member: Option<&str>) -> Option<String> {
     let cluster = &named.cluster;
-    if cluster.active_pitr().is_some() {
-        return Some("a point-in-time recovery is in progress".to_owned());
-    } else if cluster.active_upgrade().is_some_and(|key| key.value.phase.interrupts_writes()) {
-        return Some("a major upgrade is in progress".to_owned());
+    if let Some(blocker) = cluster.blocker(Action::Backup) {
+        return Some(blocker.to_string());
     } else if named.mode().standby_cluster && task != Task::Verify {
         return Some("a standby cluster has no primary; back up its source".to_owned());
     }

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tamada_config::backup_repository::{set_up, set_up_verification, url};
 use tamada_config::secrets::{Entry, Keys, Name, Sealed};
 use tamada_dcs::Change;
-use tamada_model::{Document, Member, MemberName, RepositoryUrl, shell_word};
+use tamada_model::{Action, Document, Member, MemberName, RepositoryUrl, shell_word};
 use tamada_wire::backup_tasks::{BackupTasks, Task};
 use tamada_wire::backup_trial::{BACKUP_TRIAL_PATH, TrialRequest, TrialResponse, TrialStep};
 
@@ -176,17 +176,7 @@ fn check_mode(named: &NamedCluster) -> Result<(), Failure> {
     if named.mode().pause {
         return Err(refusal("the cluster is paused"));
     }
-    if named.cluster.active_pitr().is_some() {
-        return Err(refusal("a point-in-time recovery is in progress"));
-    }
-    if named.cluster.exclusive_upgrade().is_some() {
-        return Err(refusal("a major upgrade is in progress"));
-    }
-    if let Some(name) = named.cluster.upgrade_reserve() {
-        return Err(refusal(format!("the upgrade's reserve {name} is stopped, and cannot try the repository"))
-            .with_hints([format!("first run: tamadactl upgrade {} --finalize", named.scope)]));
-    }
-    Ok(())
+    super::require_permitted(named, Action::BackupsSetup)
 }
 
 fn check_cluster(named: &NamedCluster, is_new_repository: bool) -> Result<(), Failure> {

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use tamada_config::backup_repository::{is_stanza_name, url};
 use tamada_config::restored::as_copy;
 use tamada_dcs::Change;
-use tamada_model::Document;
+use tamada_model::{Action, Document};
 use tamada_wire::backup_tasks::{BackupTasks, Task};
 use tamada_wire::stanza::Ownership;
 
@@ -24,6 +24,7 @@ const ABORTED: &str = "Aborted; nothing was changed";
 pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let scope = ctx.scope(args.text(CLUSTER))?;
     let named = ctx.read(&scope, ctx.group_or_own(args)).await?;
+    super::require_permitted(&named, Action::BackupsStanza)?;
     if named.cluster.leader_member().is_none() {
         return Err(refusal("the cluster has no leader"));
     }

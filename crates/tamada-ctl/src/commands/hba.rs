@@ -11,8 +11,8 @@ use serde_json::{Value, json};
 use tamada_config::dynamic::in_force;
 use tamada_dcs::Change;
 use tamada_diagnose::doctor::{BYPASS_HINT, Bypassed};
-use tamada_model::Document;
 use tamada_model::document::scalar_text;
+use tamada_model::{Action, Document};
 use tamada_pg_client::hba::line::LineError;
 use tamada_pg_client::hba::members::Hosts;
 use tamada_pg_client::hba::order::Shadow;
@@ -126,6 +126,7 @@ async fn plan(
     named: &NamedCluster,
     edit: &Edit<'_>,
 ) -> Result<Change<Value, (Vec<String>, Survey)>, Failure> {
+    super::require_permitted(named, Action::EditHba)?;
     let survey = Survey::take(ctx, named, None).await;
     survey.require_no_override()?;
     let stored = configured(&named.config_in_force());

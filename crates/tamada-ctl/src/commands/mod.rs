@@ -34,9 +34,12 @@ mod version;
 mod webhook;
 pub mod why;
 
+use tamada_model::Action;
+
 use crate::cli::Args;
 use crate::context::Context;
 use crate::failure::Failure;
+use crate::members::NamedCluster;
 
 /// The commands that act on one Citus group, by default the configured one.
 const FOR_ONE_GROUP: [&str; 13] = [
@@ -54,6 +57,11 @@ const FOR_ONE_GROUP: [&str; 13] = [
     "pooler remove",
     "resume",
 ];
+
+/// Refuses an action that may not begin during an operation in progress.
+fn require_permitted(named: &NamedCluster, action: Action) -> Result<(), Failure> {
+    named.cluster.blocker(action).map(Failure::blocked).map_or(Ok(()), Err)
+}
 
 pub async fn run(ctx: &mut Context, command: &str, args: &Args) -> Result<(), Failure> {
     ctx.console.group = ctx.group_or_own(args);

@@ -2,6 +2,7 @@
 
 use tamada_config::secrets::{Keys, Name, Sealed, login, random_password};
 use tamada_diagnose::secrets::{in_dcs, on_this_host};
+use tamada_model::Action;
 
 use crate::cli::{Args, CLUSTER, NAME, STDIN};
 use crate::context::Context;
@@ -21,6 +22,9 @@ pub async fn rotate(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         false => random_password().map_err(|error| Failure::Command(error.to_string()))?,
     };
     let named = ctx.read(&scope, ctx.group_or_own(args)).await?;
+    if name.is_role() {
+        super::require_permitted(&named, Action::RotatePassword)?;
+    }
     if name.is_role() && named.mode().standby_cluster && !args.flag(STDIN) {
         let hint = format!("change it there, and pipe it into `{} password rotate {} --stdin`", ctx.prog, name.text());
         let message = format!("{scope} is a standby cluster, so the password of {user} comes from its source");

@@ -7,7 +7,7 @@
 mod tests;
 
 use tamada_config::schedule::BackupSchedule;
-use tamada_model::{AgentId, Cluster, Member, MemberName, State, Wall};
+use tamada_model::{Action, AgentId, Cluster, Member, MemberName, State, Wall};
 use tamada_wire::backup_tasks::{BackupTasks, Claim, History, Outcome, Reason, Request, Scheduled, Task};
 use tamada_wire::events::one_line;
 
@@ -73,8 +73,7 @@ impl End {
 
 /// Whether this member may start or continue the task.
 pub fn may_run(task: Task, cluster: &Cluster, is_primary: bool) -> bool {
-    let is_upgrading = cluster.upgrade.as_ref().is_some_and(|key| key.value.phase.interrupts_writes());
-    cluster.active_pitr().is_none() && !is_upgrading && (is_primary || task == Task::Verify)
+    cluster.blocker(Action::Backup).is_none() && (is_primary || task == Task::Verify)
 }
 
 /// The request that the task's claim serves, unless it was cancelled or replaced.

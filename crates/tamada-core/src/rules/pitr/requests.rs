@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use tamada_model::{Cluster, MemberName, Pitr, PitrPhase, PitrRequest, PitrStart, Role, Settings};
+use tamada_model::{Action, Cluster, MemberName, Pitr, PitrPhase, PitrRequest, PitrStart, Role, Settings};
 
 /// Why a request is refused. Nothing has been changed.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -104,7 +104,7 @@ fn start(request: &PitrStart, cluster: &Cluster, settings: &Settings) -> Result<
     if settings.standby_cluster.is_some() {
         return Err(PitrRefusal::StandbyCluster);
     }
-    if cluster.active_upgrade().is_some() || cluster.upgrade_reserve().is_some() {
+    if cluster.blocker(Action::Pitr).is_some() {
         return Err(PitrRefusal::Upgrade);
     }
     cluster.system_id().ok_or(PitrRefusal::NotInitialized)?;

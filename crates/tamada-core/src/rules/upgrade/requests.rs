@@ -4,8 +4,8 @@
 use std::fmt;
 
 use tamada_model::{
-    Cluster, Member, MemberName, PgMajor, ReserveChoice, Role, Settings, Upgrade, UpgradePhase, UpgradePlan,
-    UpgradeReport, UpgradeRequest, UpgradeStart, Wall,
+    Action, Cluster, Member, MemberName, Ongoing, PgMajor, ReserveChoice, Role, Settings, Upgrade, UpgradePhase,
+    UpgradePlan, UpgradeReport, UpgradeRequest, UpgradeStart, Wall,
 };
 
 use crate::rules::synchronous;
@@ -154,8 +154,11 @@ pub fn obstacle(cluster: &Cluster, settings: &Settings) -> Option<UpgradeRefusal
 fn start(request: &UpgradeStart, cluster: &Cluster, settings: &Settings, now: Wall) -> Result<Upgrade, UpgradeRefusal> {
     let UpgradeStart { member: ref leader, from, to, mut options, .. } = *request;
     let last = cluster.upgrade.as_ref().map(|key| &key.value);
-    if let Some(last) = last.filter(|last| last.phase.is_active() || last.phase == UpgradePhase::Completed) {
-        return Err(UpgradeRefusal::WrongPhase(last.phase));
+    if let Some(blocker) = cluster.blocker(Action::Upgrade) {
+        return Err(match last.filter(|_| blocker.ongoing != Ongoing::Recovery) {
+            Some(last) => UpgradeRefusal::WrongPhase(last.phase),
+            None => UpgradeRefusal::Recovery,
+        });
     }
     if to <= from {
         return Err(UpgradeRefusal::NotNewer { from, to });

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tamada_diagnose::store::NodeStatuses;
 use tamada_model::document::boolean;
-use tamada_model::{Cluster, Member, MemberName};
+use tamada_model::{Action, Cluster, Member, MemberName};
 use tamada_net::address::{split, unbracket};
 use tamada_raft::StoreStatus;
 
@@ -76,6 +76,10 @@ impl Target {
         Failure::Command(format!("Cannot remove {}: {cause}", self.name)).with_hints([hint.to_owned()])
     }
 
+    pub fn action(&self) -> Action {
+        if self.is_database { Action::RemoveMember } else { Action::RemoveWitness }
+    }
+
     /// Its member key is from Patroni or an older release.
     pub fn ignores_roster(&self, named: &NamedCluster) -> bool {
         named.cluster.member(&self.name).is_some_and(|member| member.agent.is_none())
@@ -134,7 +138,7 @@ pub fn leader_change(named: &NamedCluster) -> Option<String> {
     let cluster = &named.cluster;
     let is_requested = cluster.failover.as_ref().is_some_and(|request| request.value.scheduled_at.is_none());
     let is_unsettled = is_requested || cluster.running_leader().is_none();
-    (is_unsettled && !named.mode().pause && cluster.active_pitr().is_none() && cluster.exclusive_upgrade().is_none())
+    (is_unsettled && !named.mode().pause && cluster.blocker(Action::RemoveMember).is_none())
         .then(|| "a running leader, without which no database is removed".to_owned())
 }
 
@@ -182,16 +186,12 @@ pub fn check_database(named: &NamedCluster, target: &Target) -> Result<(), Failu
         let streams = member.is_running() && member.stuck.is_none() && !member.tags.nostream();
         cluster.leader_name() == Some(*name) || streams && !member.tags.nosync()
     };
-    let (cause, hint) = if !target.is_database {
+    let (cause, hint) = if let Some(blocker) = cluster.blocker(target.action()) {
+        return Err(target.refusal(&blocker.cause, &blocker.remedy));
+    } else if !target.is_database {
         return Ok(());
     } else if named.mode().pause {
         ("the cluster is paused, so no server is stopped and no slot is dropped", "resume the cluster first")
-    } else if cluster.active_pitr().is_some() {
-        ("a point-in-time recovery is in progress", "finish it with pitr --resume, or end it with pitr --abort")
-    } else if cluster.exclusive_upgrade().is_some() {
-        ("a major upgrade is in progress", "wait for it, or end it with upgrade --abort")
-    } else if cluster.upgrade_reserve().is_some() {
-        ("a major upgrade still keeps a reserve", "end it with upgrade --finalize or upgrade --rollback")
     } else if others(cluster, target).next().is_none() {
         ("it is the last running database of the cluster", "add or start another member first")
     } else if scheduled.is_some_and(|request| request.leader.as_ref() == name || request.candidate.as_ref() == name) {

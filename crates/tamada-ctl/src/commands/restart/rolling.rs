@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use tamada_api::client::Response;
 use tamada_model::document::boolean;
 use tamada_model::restart_parameters::LimitChange;
-use tamada_model::{CandidateRule, MemberName, PendingRestart};
+use tamada_model::{Action, CandidateRule, MemberName, PendingRestart};
 
 use crate::cli::{ALL, Args, TIMEOUT};
 use crate::commands::reload::loop_wait;
@@ -99,6 +99,9 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
 /// In pause, or while `/sync` is outdated, no member would replace a leader whose restart fails. A switchover would
 /// replace a scheduled one.
 fn undisturbed_leader(named: &NamedCluster) -> Result<&MemberName, String> {
+    if let Some(blocker) = named.cluster.blocker(Action::RollingRestart) {
+        return Err(blocker.to_string());
+    }
     if named.mode().pause {
         return Err("the cluster is paused; resume it, or restart the members by name".to_owned());
     }

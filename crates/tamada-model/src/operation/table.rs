@@ -1,0 +1,195 @@
+//! The one table of what may begin during what. The agents, `tamadactl` and the dashboard ask it, and the manual shows it.
+//!
+//! A failover, a pause, `store recover` and the requests that end an operation have no row, so nothing here delays them.
+
+use std::fmt;
+
+use crate::{Cluster, UpgradePhase};
+
+/// What an operator can ask for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Action {
+    Switchover,
+    Restart,
+    Reinit,
+    /// Also a verification, and the tasks of the schedule.
+    Backup,
+    /// Of a database role.
+    RotatePassword,
+    EditHba,
+    RollingRestart,
+    BackupsSetup,
+    BackupsStanza,
+    RemoveMember,
+    RemoveWitness,
+    Pitr,
+    /// Also its check.
+    Upgrade,
+}
+
+/// What a cluster is in the middle of. Several can apply at once.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Ongoing {
+    Recovery,
+    /// A check that no upgrade follows.
+    UpgradeCheck,
+    /// The checks of a real upgrade, after which the agents stop the cluster.
+    UpgradePreparing,
+    /// An upgrade or a rollback has paused writes.
+    UpgradeStopped,
+    UpgradeFinishing,
+    /// A standby stays stopped with the old version's data.
+    Reserve,
+    /// A completed upgrade keeps the old data directories.
+    Unfinalized,
+}
+
+impl Action {
+    pub const ALL: [Self; 13] = [
+        Self::Switchover,
+        Self::Restart,
+        Self::Reinit,
+        Self::Backup,
+        Self::RotatePassword,
+        Self::EditHba,
+        Self::RollingRestart,
+        Self::BackupsSetup,
+        Self::BackupsStanza,
+        Self::RemoveMember,
+        Self::RemoveWitness,
+        Self::Pitr,
+        Self::Upgrade,
+    ];
+
+    /// Whether the action may begin meanwhile. It can have further conditions of its own: the reserve itself is not
+    /// restarted, and a recovery replaces only one that waits.
+    pub fn permits(self, ongoing: Ongoing) -> bool {
+        const Y: bool = true;
+        const N: bool = false;
+        #[rustfmt::skip]
+        let [recovery, check, preparing, stopped, finishing, reserve, unfinalized] = match self {
+            //                       rec chk pre sto fin res unf
+            Self::Switchover     => [Y,  Y,  N,  N,  Y,  Y,  Y],
+            Self::Restart        => [N,  Y,  N,  N,  Y,  Y,  Y],
+            Self::Reinit         => [N,  Y,  N,  N,  Y,  Y,  Y],
+            Self::Backup         => [N,  Y,  Y,  N,  Y,  Y,  Y],
+            Self::RotatePassword => [Y,  Y,  Y,  Y,  Y,  Y,  Y],
+            Self::EditHba        => [Y,  Y,  Y,  Y,  Y,  Y,  Y],
+            Self::RollingRestart => [Y,  Y,  Y,  Y,  Y,  Y,  Y],
+            Self::BackupsSetup   => [N,  Y,  N,  N,  Y,  N,  Y],
+            Self::BackupsStanza  => [Y,  Y,  Y,  Y,  Y,  Y,  Y],
+            Self::RemoveMember   => [N,  Y,  N,  N,  Y,  N,  Y],
+            Self::RemoveWitness  => [Y,  Y,  Y,  Y,  Y,  Y,  Y],
+            Self::Pitr           => [Y,  N,  N,  N,  N,  N,  Y],
+            Self::Upgrade        => [N,  N,  N,  N,  N,  N,  N],
+        };
+        match ongoing {
+            Ongoing::Recovery => recovery,
+            Ongoing::UpgradeCheck => check,
+            Ongoing::UpgradePreparing => preparing,
+            Ongoing::UpgradeStopped => stopped,
+            Ongoing::UpgradeFinishing => finishing,
+            Ongoing::Reserve => reserve,
+            Ongoing::Unfinalized => unfinalized,
+        }
+    }
+
+    /// The words after `tamadactl`.
+    pub fn command(self) -> &'static str {
+        match self {
+            Self::Switchover => "switchover",
+            Self::Restart => "restart",
+            Self::Reinit => "reinit",
+            Self::Backup => "backup",
+            Self::RotatePassword => "password rotate",
+            Self::EditHba => "hba",
+            Self::RollingRestart => "restart --rolling",
+            Self::BackupsSetup => "backups setup",
+            Self::BackupsStanza => "backups stanza",
+            Self::RemoveMember => "member remove",
+            Self::RemoveWitness => "member remove WITNESS",
+            Self::Pitr => "pitr",
+            Self::Upgrade => "upgrade",
+        }
+    }
+}
+
+impl Ongoing {
+    pub const ALL: [Self; 7] = [
+        Self::Recovery,
+        Self::UpgradeCheck,
+        Self::UpgradePreparing,
+        Self::UpgradeStopped,
+        Self::UpgradeFinishing,
+        Self::Reserve,
+        Self::Unfinalized,
+    ];
+
+    pub fn text(self) -> &'static str {
+        match self {
+            Self::Recovery => "a point-in-time recovery is in progress",
+            Self::UpgradeCheck => "the check of a major upgrade is in progress",
+            Self::UpgradePreparing | Self::UpgradeStopped | Self::UpgradeFinishing => "a major upgrade is in progress",
+            Self::Reserve => "a major upgrade still keeps a reserve",
+            Self::Unfinalized => "a major upgrade is not finalized",
+        }
+    }
+}
+
+/// Why an action may not begin now.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Blocker {
+    pub ongoing: Ongoing,
+    /// A clause that names what is running.
+    pub cause: String,
+    /// How to end it.
+    pub remedy: String,
+}
+
+impl fmt::Display for Blocker {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}; {}", self.cause, self.remedy)
+    }
+}
+
+impl Cluster {
+    pub fn ongoing(&self) -> impl Iterator<Item = Ongoing> {
+        Ongoing::ALL.into_iter().filter(|ongoing| self.is_in(*ongoing))
+    }
+
+    /// The first operation during which the action may not begin.
+    pub fn blocker(&self, action: Action) -> Option<Blocker> {
+        self.ongoing().find(|ongoing| !action.permits(*ongoing)).map(|ongoing| self.explain(ongoing))
+    }
+
+    fn is_in(&self, ongoing: Ongoing) -> bool {
+        let upgrade = self.upgrade.as_ref().map(|key| &key.value);
+        let phase = upgrade.map(|upgrade| upgrade.phase);
+        let is_check = upgrade.is_some_and(|upgrade| upgrade.plan.options.check_only);
+        match ongoing {
+            Ongoing::Recovery => self.active_pitr().is_some(),
+            Ongoing::UpgradeCheck => phase == Some(UpgradePhase::Checking) && is_check,
+            Ongoing::UpgradePreparing => phase == Some(UpgradePhase::Checking) && !is_check,
+            Ongoing::UpgradeStopped => phase.is_some_and(UpgradePhase::interrupts_writes),
+            Ongoing::UpgradeFinishing => phase == Some(UpgradePhase::Finishing),
+            Ongoing::Reserve => self.upgrade_reserve().is_some(),
+            Ongoing::Unfinalized => phase == Some(UpgradePhase::Completed),
+        }
+    }
+
+    fn explain(&self, ongoing: Ongoing) -> Blocker {
+        let end_upgrade = match self.upgrade.as_ref().is_some_and(|key| key.value.phase.can_be_aborted()) {
+            true => "wait for it, or end it with upgrade --abort",
+            false => "wait for it; the upgrade command follows it",
+        };
+        let remedy = match ongoing {
+            Ongoing::Recovery => "finish it with pitr --resume, or end it with pitr --abort",
+            Ongoing::UpgradeCheck | Ongoing::UpgradePreparing | Ongoing::UpgradeStopped | Ongoing::UpgradeFinishing => {
+                end_upgrade
+            }
+            Ongoing::Reserve => "end it with upgrade --finalize or upgrade --rollback",
+            Ongoing::Unfinalized => "end it with upgrade --finalize",
+        };
+        Blocker { ongoing, cause: ongoing.text().to_owned(), remedy: remedy.to_owned() }
+    }
+}
