@@ -5,17 +5,17 @@
 
 use serde_json::{Value, json};
 use tamada_diagnose::upgrade;
-use tamada_model::shell_word;
+use tamada_model::{Action, Cluster, Ongoing, shell_word};
 
 use crate::member::MemberView;
 use crate::overview::Overview;
 
 /// These take the cluster from the host's configuration, or from the directory of `tamada init`.
-const DAY_TWO: [(&str, &str); 4] = [
-    ("Allow clients", "sudo tamadactl hba add 'hostssl DB USER ADDRESS/BITS scram-sha-256'"),
-    ("Rotate a password", "sudo tamadactl password rotate replication"),
-    ("Add a host, where tamada init ran", "tamada init add DIRECTORY NAME=ADDRESS"),
-    ("Change a host's address, where tamada init ran", "tamada init replace DIRECTORY NAME=ADDRESS"),
+const DAY_TWO: [(Option<Action>, &str, &str); 4] = [
+    (Some(Action::EditHba), "Allow clients", "sudo tamadactl hba add 'hostssl DB USER ADDRESS/BITS scram-sha-256'"),
+    (Some(Action::RotatePassword), "Rotate a password", "sudo tamadactl password rotate replication"),
+    (None, "Add a host, where tamada init ran", "tamada init add DIRECTORY NAME=ADDRESS"),
+    (None, "Change a host's address, where tamada init ran", "tamada init replace DIRECTORY NAME=ADDRESS"),
 ];
 
 pub struct Commands<'a> {
@@ -55,17 +55,19 @@ impl Commands<'_> {
             true => action("Turn automatic failover on", self.line("resume", &[])),
             false => action("Turn automatic failover off", self.line("pause", &[])),
         };
-        let mut actions = vec![
-            pause,
-            action("Apply pending restarts or a minor upgrade", self.line("restart --rolling", &[])),
-            action("Restart all members, one by one", self.line("restart --rolling --all", &[])),
-            action("Change the configuration", self.line("edit-config", &[])),
-            action("List the backups", self.line("backups", &[])),
-            action("List all events", self.line("events", &[])),
-            action("Send a test notification", self.line("notify test", &[])),
-            action("List the rules for clients", self.line("hba list", &[])),
+        let rolling = Some(Action::RollingRestart);
+        let offers = [
+            (None, pause),
+            (rolling, action("Apply pending restarts or a minor upgrade", self.line("restart --rolling", &[]))),
+            (rolling, action("Restart all members, one by one", self.line("restart --rolling --all", &[]))),
+            (None, action("Change the configuration", self.line("edit-config", &[]))),
+            (None, action("List the backups", self.line("backups", &[]))),
+            (None, action("List all events", self.line("events", &[]))),
+            (None, action("Send a test notification", self.line("notify test", &[]))),
+            (None, action("List the rules for clients", self.line("hba list", &[]))),
         ];
-        actions.extend(DAY_TWO.map(|(label, command)| action(label, command.to_owned())));
+        let day_two = DAY_TWO.map(|(row, label, command)| (row, action(label, command.to_owned())));
+        let mut actions = permitted(overview.facts.keys, offers.into_iter().chain(day_two));
         actions.splice(..0, self.for_upgrade(overview));
         if has_scheduled_switchover {
             actions.insert(0, action("Cancel the scheduled switchover", self.line("flush", &["switchover"])));
@@ -88,35 +90,43 @@ impl Commands<'_> {
             .collect()
     }
 
-    /// Every command but `why` needs the DCS, and must wait for the end of a recovery or an upgrade.
+    /// Every command but `why` needs the DCS. None is offered for a member that an operation has stopped.
     pub fn for_member(&self, member: &MemberView, overview: &Overview<'_>) -> Value {
-        let name = member.name();
-        let mut actions = vec![action("Explain its state", self.line("why", &[name]))];
-        let keys = overview.facts.keys;
-        let is_upgrading = upgrade::interrupting(keys).is_some() || upgrade::is_reserve(keys, name);
-        if overview.facts.dcs_error.is_some() || keys.active_pitr().is_some() || is_upgrading {
-            return actions.into();
-        }
-        let remove = action("Remove it from the cluster", self.line("member remove", &[name]));
-        if !member.responds {
-            actions.push(remove);
-            return actions.into();
+        let (name, keys) = (member.name(), overview.facts.keys);
+        let mut offers = vec![(None, action("Explain its state", self.line("why", &[name])))];
+        let is_stopped = keys.ongoing().any(|ongoing| matches!(ongoing, Ongoing::Recovery | Ongoing::UpgradeStopped));
+        if overview.facts.dcs_error.is_some() || is_stopped || upgrade::is_reserve(keys, name) {
+            return permitted(keys, offers).into();
         }
         let has_leader = overview.members.iter().any(|other| other.is_leader && other.responds);
-        if !member.is_leader {
-            actions.push(match has_leader {
-                true => action("Make it the leader", self.with_candidate("switchover", name)),
-                false => action("Promote it; commits that it lacks are lost", self.with_candidate("failover", name)),
+        if member.responds && !member.is_leader {
+            offers.push(match has_leader {
+                true => {
+                    (Some(Action::Switchover), action("Make it the leader", self.with_candidate("switchover", name)))
+                }
+                false => {
+                    (None, action("Promote it; commits that it lacks are lost", self.with_candidate("failover", name)))
+                }
             });
         }
-        actions.push(action("Restart PostgreSQL", self.line("restart", &[name])));
-        actions.push(action("Reload its configuration", self.line("reload", &[name])));
-        if has_leader && !member.is_leader {
-            actions.push(action("Delete its data and clone it again", self.line("reinit", &[name])));
+        if member.responds {
+            offers.push((Some(Action::Restart), action("Restart PostgreSQL", self.line("restart", &[name]))));
+            offers.push((None, action("Reload its configuration", self.line("reload", &[name]))));
         }
-        actions.push(remove);
-        actions.into()
+        if member.responds && has_leader && !member.is_leader {
+            let reinit = action("Delete its data and clone it again", self.line("reinit", &[name]));
+            offers.push((Some(Action::Reinit), reinit));
+        }
+        let remove = action("Remove it from the cluster", self.line("member remove", &[name]));
+        offers.push((Some(Action::RemoveMember), remove));
+        permitted(keys, offers).into()
     }
+}
+
+/// Leaves out the commands that would be refused. One without a row in the table never is.
+fn permitted(keys: &Cluster, offers: impl IntoIterator<Item = (Option<Action>, Value)>) -> Vec<Value> {
+    let offers = offers.into_iter().filter(|(row, _)| row.is_none_or(|row| keys.blocker(row).is_none()));
+    offers.map(|(_, offer)| offer).collect()
 }
 
 fn action(label: &str, command: String) -> Value {
@@ -137,6 +147,18 @@ mod tests {
             let output = Command::new("bash").args(["-c", &format!("printf '[%s]' {word}")]).output().unwrap();
             assert_eq!(String::from_utf8_lossy(&output.stdout), format!("[{name}]"));
         }
+    }
+
+    #[test]
+    fn no_command_is_offered_that_the_agents_would_refuse() {
+        let offered = |check_only: bool| {
+            let upgrade = json!({"id": 1, "from": "15", "to": "18", "phase": "checking", "check_only": check_only,
+                "since": "2030-01-31 12:00:00+00:00", "leader": "a", "members": {}, "old_system_id": "7"});
+            let offers = [(None, json!("why")), (Some(Action::Restart), json!("restart"))];
+            permitted(&tamada_wire::fixture::cluster(&[("upgrade", upgrade)]), offers)
+        };
+        assert_eq!(offered(true), ["why", "restart"]);
+        assert_eq!(offered(false), ["why"]);
     }
 
     #[test]
