@@ -69,7 +69,7 @@ impl Action {
         #[rustfmt::skip]
         let [recovery, check, preparing, stopped, finishing, reserve, unfinalized] = match self {
             //                       rec chk pre sto fin res unf
-            Self::Switchover     => [Y,  Y,  N,  N,  Y,  Y,  Y],
+            Self::Switchover     => [N,  Y,  N,  N,  Y,  Y,  Y],
             Self::Restart        => [N,  Y,  N,  N,  Y,  Y,  Y],
             Self::Reinit         => [N,  Y,  N,  N,  Y,  Y,  Y],
             Self::Backup         => [N,  Y,  Y,  N,  Y,  Y,  Y],
