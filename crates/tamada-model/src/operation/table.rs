@@ -75,7 +75,7 @@ impl Action {
             Self::Backup         => [N,  Y,  Y,  N,  Y,  Y,  Y],
             Self::RotatePassword => [Y,  Y,  Y,  Y,  Y,  Y,  Y],
             Self::EditHba        => [Y,  Y,  Y,  Y,  Y,  Y,  Y],
-            Self::RollingRestart => [Y,  Y,  Y,  Y,  Y,  Y,  Y],
+            Self::RollingRestart => [N,  Y,  N,  N,  Y,  N,  Y],
             Self::BackupsSetup   => [N,  Y,  N,  N,  Y,  N,  Y],
             Self::BackupsStanza  => [Y,  Y,  Y,  Y,  Y,  Y,  Y],
             Self::RemoveMember   => [N,  Y,  N,  N,  Y,  N,  Y],
