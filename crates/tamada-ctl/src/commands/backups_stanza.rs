@@ -114,6 +114,7 @@ async fn become_copy(ctx: &mut Context, args: &Args, named: &NamedCluster) -> Re
     if !is_isolated && ownership(named).is_none_or(|own| own.term > 0) {
         return Err(refusal("no other cluster owns this one's stanza, so this may be production"));
     }
+    super::require_permitted(named, Action::RollingRestart)?;
     if !is_isolated {
         let question =
             "This cluster will have no backups, permanent slots, subscriptions or jobs, and restarts. Continue?";

@@ -77,7 +77,7 @@ impl Action {
             Self::EditHba        => [Y,  Y,  Y,  Y,  Y,  Y,  Y],
             Self::RollingRestart => [N,  N,  N,  N,  Y,  N,  Y],
             Self::BackupsSetup   => [N,  N,  N,  N,  Y,  N,  Y],
-            Self::BackupsStanza  => [Y,  Y,  Y,  Y,  Y,  Y,  Y],
+            Self::BackupsStanza  => [N,  N,  N,  N,  Y,  Y,  Y],
             Self::RemoveMember   => [N,  N,  N,  N,  Y,  N,  Y],
             Self::RemoveWitness  => [Y,  Y,  Y,  Y,  Y,  Y,  Y],
             Self::Pitr           => [Y,  N,  N,  N,  N,  N,  Y],
