@@ -73,7 +73,7 @@ impl Action {
             Self::Restart        => [N,  Y,  N,  N,  Y,  Y,  Y],
             Self::Reinit         => [N,  Y,  N,  N,  Y,  Y,  Y],
             Self::Backup         => [N,  Y,  Y,  N,  Y,  Y,  Y],
-            Self::RotatePassword => [Y,  Y,  Y,  Y,  Y,  Y,  Y],
+            Self::RotatePassword => [N,  Y,  Y,  N,  Y,  Y,  Y],
             Self::EditHba        => [Y,  Y,  Y,  Y,  Y,  Y,  Y],
             Self::RollingRestart => [N,  N,  N,  N,  Y,  N,  Y],
             Self::BackupsSetup   => [N,  N,  N,  N,  Y,  N,  Y],
