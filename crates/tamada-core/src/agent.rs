@@ -47,7 +47,7 @@ use crate::types::action::DcsWrite;
 use crate::types::decision::{Decision, Exit, Fact, Note, Reason, Step};
 use crate::types::lease::HeldLease;
 use crate::types::state::sync_proof::Proof;
-use crate::types::state::{AgentState, CheckpointAfterPromote, Departure};
+use crate::types::state::{AgentState, Bypass, CheckpointAfterPromote, Departure};
 use crate::types::view::{DcsRead, Gathered, Observation, View};
 
 use jobs::RunningJob;
@@ -301,7 +301,8 @@ impl Agent {
     /// - The end of a pause drops a lease that ran out during the pause. Otherwise a leader that lost the DCS while
     ///   paused would fence a primary whose lock it could simply take again.
     /// - The record of which standbys have every commit is dropped while synchronous mode is off. The mode may be
-    ///   switched on again before the next probe, which would not reveal the commits that did not wait.
+    ///   switched on again before the next probe or write of `/sync`, which would not reveal the commits that did not
+    ///   wait.
     fn reconfigure(&mut self, setup: Setup, now: Now) {
         let ttl = setup.settings.lock_ttl();
         let resumed = self.setup.settings.pause && !setup.settings.pause;
@@ -310,6 +311,7 @@ impl Agent {
         self.setup = setup;
         if synchronous::mode(&self.setup.settings) == SynchronousMode::Off {
             self.state.sync.proof = Proof::default();
+            self.state.sync.bypassed = Some(Bypass::ModeOff);
         }
         self.cycle.requested = true;
     }

@@ -19,7 +19,7 @@ use crate::types::state::standby_progress::StandbyProgress;
 use crate::types::state::switchback::{Attempt, Switchback};
 use crate::types::state::sync_proof::Proof;
 use crate::types::state::{
-    Bootstrap, CaughtUp, DemotionMode, Leaderless, RestartAs, Rewind, SlotCopies, StartAttempt, Tenure,
+    Bootstrap, Bypass, CaughtUp, DemotionMode, Leaderless, RestartAs, Rewind, SlotCopies, StartAttempt, Tenure,
 };
 use crate::types::status_message;
 use crate::types::view::DcsRead;
@@ -151,9 +151,10 @@ impl Agent {
             let shown = &live.synchronous;
             let key_leader = self.cluster().and_then(|cluster| cluster.sync.as_ref()?.value.leader.as_ref());
             let another_has_led = key_leader.is_some_and(|leader| *leader != self.setup.me.name);
-            self.state.sync.had_name_conflict &= !another_has_led;
-            self.state.sync.had_name_conflict |=
-                live.is_primary() && shown.names.names.iter().any(|name| live.has_name_conflict(name));
+            self.state.sync.bypassed.take_if(|_| another_has_led);
+            if live.is_primary() && shown.names.names.iter().any(|name| live.has_name_conflict(name)) {
+                self.state.sync.bypassed = Some(Bypass::NameConflict);
+            }
             let unread = self.state.sync.names_not_reloaded_since.unwrap_or(now.mono);
             self.state.sync.names_not_reloaded_since = (shown.pending == PendingNames::NotReloaded).then_some(unread);
             self.state.sync.names_requested.take_if(|(names, _)| !shown.may_change() && *names == shown.names);
@@ -283,7 +284,7 @@ impl Agent {
                     (_, WriteOutcome::Failed(_)) => {}
                     (DcsWrite::SetSync { sync, .. }, WriteOutcome::Done) => {
                         let all_caught_up = sync.standbys.iter().all(|name| self.state.sync.proof.is_ready(name));
-                        self.state.sync.had_name_conflict &= !all_caught_up;
+                        self.state.sync.bypassed.take_if(|_| all_caught_up);
                         self.state.failsafe.voters.learn_key(Some(sync), me)
                     }
                     (_, _) => self.state.failsafe.voters.learn_key(None, me),

@@ -19,7 +19,7 @@ use super::parse_postgres::started;
 use super::tokens::Tokens;
 use crate::types::fencing::{GuardState, WatchdogState};
 use crate::types::state::copy_backoff::CopyBackoff;
-use crate::types::state::{Bootstrap, CaughtUp, CheckpointAfterPromote, DemotionMode, RestartAs, Rewind};
+use crate::types::state::{Bootstrap, Bypass, CaughtUp, CheckpointAfterPromote, DemotionMode, RestartAs, Rewind};
 use crate::types::view::JobView;
 use crate::{AgentState, HeldLease, StateUpdate};
 
@@ -444,8 +444,6 @@ fn flags(tokens: &mut Tokens<'_>, state: &mut AgentState) -> bool {
         &mut state.leader.release_indeterminate
     } else if tokens.eat("sync key indeterminate") {
         &mut state.sync.key_indeterminate
-    } else if tokens.eat("had a name conflict") {
-        &mut state.sync.had_name_conflict
     } else {
         return false;
     };
@@ -526,6 +524,8 @@ fn states(tokens: &mut Tokens<'_>, state: &mut AgentState, now: Now) -> bool {
         state.postgres.caught_up = CaughtUp::NotSinceCloned;
     } else if tokens.eat("has caught up") {
         state.postgres.caught_up = CaughtUp::Yes;
+    } else if tokens.eat("had a name conflict") {
+        state.sync.bypassed = Some(Bypass::NameConflict);
     } else if tokens.eat("restarts as") {
         state.start.restart_as = match tokens.word() {
             "standby" => RestartAs::Standby,

@@ -56,6 +56,30 @@ fn a_silent_leader_is_replaced_at_once() {
     }
 }
 
+/// The leader restarts PostgreSQL, and so does not delete `/sync` while the mode is off.
+#[test]
+fn standbys_are_listed_anew_after_synchronous_mode_was_off() {
+    let (a, second) = (Host(0), Duration::from_secs(1));
+    let faults = vec![
+        PlannedFault::at_time(BEGIN, 5 * second, Fault::SlowShutdown(a)),
+        PlannedFault::at_time(BEGIN + second, Duration::ZERO, Fault::Operator(Operation::Restart(a))),
+        PlannedFault::at_time(BEGIN + 2 * second, second, Fault::Operator(Operation::SetSynchronous(Synchronous::Off))),
+    ];
+    let script = Script {
+        members: 2,
+        synchronous: Synchronous::On { strict: true, count: 1 },
+        fast_failover: true,
+        faults,
+        faults_end: BEGIN + FAULT,
+        ..Script::without_faults(1, Timeouts::FAST)
+    };
+    let outcome = World::new(script, Mutation::none(), Trace::on()).without_late_reloads().run();
+    assert_eq!(outcome.violation, None);
+    let mut lines = outcome.trace.lines().iter();
+    assert!(lines.any(|line| line.contains("Removing [b] from /sync: synchronous mode was off")));
+    assert!(lines.any(|line| line.contains("Synchronous standby status assigned to [b]")));
+}
+
 /// The former leader has stopped, but the lease that the DCS gave it still runs when it finds the DCS empty.
 #[test]
 fn a_replaced_leader_does_not_reclaim_the_lock_of_a_wiped_dcs() {

@@ -26,7 +26,7 @@ use tamada_model::{
 
 use crate::rules::{failsafe, fast_failover, upgrade};
 use crate::types::decision::{Decision, Housekeeping, Note, Reason};
-use crate::types::state::StateUpdate;
+use crate::types::state::{Bypass, StateUpdate};
 use crate::types::view::View;
 
 use candidates::Candidate;
@@ -393,7 +393,7 @@ impl SyncView<'_> {
             ));
             return self.key(0, Names::new(), note);
         }
-        if let Some(step) = self.without_name_conflicts().or_else(|| self.strict(way)) {
+        if let Some(step) = self.without_bypassed_standbys().or_else(|| self.strict(way)) {
             return step;
         }
         if let Some(step) = self.await_first_standby() {
@@ -410,17 +410,20 @@ impl SyncView<'_> {
         self.priority()
     }
 
-    /// Removes all standbys from the key if another client uses a listed name, because any of them may lack commits
-    /// that the client has confirmed. PostgreSQL counts connections, so two named b satisfy even `2 (b,c)` without c.
-    /// The standbys return once they have caught up.
-    fn without_name_conflicts(&self) -> Option<SyncStep> {
+    /// Removes all standbys from the key if commits may not have waited for them. They return once they have caught up.
+    ///
+    /// Another client with a listed name concerns them all: PostgreSQL counts connections, so two named b satisfy even
+    /// `2 (b,c)` without c.
+    fn without_bypassed_standbys(&self) -> Option<SyncStep> {
         let (live, in_key) = (self.view.live()?, self.key_standbys());
         let why = match in_key.union(&self.parameter.names).find(|name| live.has_name_conflict(name)) {
-            Some(name) => format!("streams under the name {name}"),
-            None if self.view.state.sync.had_name_conflict => "has streamed under a listed name".to_owned(),
-            None => return None,
+            Some(name) => format!("another client streams under the name {name}"),
+            None => match self.view.state.sync.bypassed? {
+                Bypass::NameConflict => "another client has streamed under a listed name".to_owned(),
+                Bypass::ModeOff => "synchronous mode was off".to_owned(),
+            },
         };
-        let text = format!("Removing [{}] from /sync: another client {why}", listed(&in_key));
+        let text = format!("Removing [{}] from /sync: {why}", listed(&in_key));
         (!in_key.is_empty()).then(|| self.key(0, Names::new(), Note::warning(text)))
     }
 

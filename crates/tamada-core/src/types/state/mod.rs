@@ -285,9 +285,18 @@ pub struct SyncReplicationState {
     /// A write of `/sync` may still be in flight: one of this member's without a response, or a former leader's. It
     /// could list a standby that commits do not wait for. Cleared by the next write with a definite result.
     pub key_indeterminate: bool,
-    /// Another client has streamed under a listed name, so the standbys in `/sync` may lack commits. Cleared when the
-    /// key is written with none but standbys that have caught up since, or names another leader.
-    pub had_name_conflict: bool,
+    /// Why the standbys in `/sync` may lack commits. Cleared when the key is written with none but standbys that have
+    /// caught up since, or names another leader.
+    pub bypassed: Option<Bypass>,
+}
+
+/// How commits were acknowledged without the standbys in `/sync`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Bypass {
+    /// Another client has streamed under a listed name.
+    NameConflict,
+    /// Synchronous mode was off, and the leader may have been too busy to delete the key.
+    ModeOff,
 }
 
 /// Both sides of failsafe mode.
