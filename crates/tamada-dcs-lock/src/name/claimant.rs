@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_model::{AgentId, Cluster, Duplicate, Member, MemberName, Mono, Now};
+use tamada_model::{AgentId, Cluster, Member, MemberName, Mono, Now};
 
 use super::newcomer::{Expiry, Newcomer, ServerRole, has_same_addresses};
 use super::ownership::{KeyWrite, Ownership};
@@ -85,7 +85,11 @@ impl Claimant {
         let own = Member { agent: Some(self.agent), ..record };
         let (unchanged_for, was_rewritten) = self.observe(cluster.members.get(name), read_at.mono);
         let (found, is_lock_in_name) = (cluster.member(name), cluster.leader_name() == Some(name));
-        if !(Newcomer { record: &own, server, is_lock_in_name, unchanged_for, ttl, expiry }).may_claim(found) {
+        let was_refused = cluster.duplicates.iter().any(|entry| {
+            entry.name == *name && entry.agent.instance == self.agent.instance && entry.is_recent(read_at.wall)
+        });
+        let newcomer = Newcomer { record: &own, server, is_lock_in_name, was_refused, unchanged_for, ttl, expiry };
+        if !newcomer.may_claim(found) {
             // A pod keeps its identity when it gets a new address.
             let is_elsewhere = found.is_some_and(|key| !has_same_addresses(&own, key)) && expiry != Expiry::Never;
             self.has_succeeded_another |= is_elsewhere;
@@ -100,12 +104,9 @@ impl Claimant {
             Some(found) => Member { agent: own.agent, api_url: own.api_url, conn_url: own.conn_url, ..found.clone() },
             None => own,
         };
-        let was_refused = |entry: &Duplicate| {
-            entry.name == *name && entry.agent.instance == self.agent.instance && entry.is_recent(read_at.wall)
-        };
         Next::Claim(Claim {
             write: KeyWrite { replaces: found.map_or(record.agent, |found| found.agent), record },
-            may_be_outdated: self.has_succeeded_another || cluster.duplicates.iter().any(was_refused),
+            may_be_outdated: self.has_succeeded_another || was_refused,
             agent: self.agent,
             was_vacant: found.is_none() && !is_lock_in_name,
         })

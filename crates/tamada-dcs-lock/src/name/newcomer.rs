@@ -11,6 +11,8 @@ pub struct Newcomer<'a> {
     /// The server that an earlier agent left running on this data directory. In a pause the operator may have started it.
     pub server: Option<ServerRole>,
     pub is_lock_in_name: bool,
+    /// Another agent has lately kept the name from one on this data directory.
+    pub was_refused: bool,
     /// For how long the member key has been as it is now, or absent.
     pub unchanged_for: Duration,
     pub ttl: Duration,
@@ -37,10 +39,11 @@ impl Newcomer<'_> {
     /// manage, or its lease has ended. Equal files and addresses prove nothing, because a clone has them too.
     pub fn may_claim(&self, found: Option<&Member>) -> bool {
         let Some(found) = found else {
-            // A live holder of the lock writes its member key again. A lock that outlasts this has no lease.
+            // A live holder of the lock writes its member key again. A lock that outlasts this has no lease, unless
+            // its holder is cut off and `ttl` was lowered. A refused agent knows that there is such a holder.
             return !self.is_lock_in_name
                 || self.server == Some(ServerRole::Primary)
-                || self.unchanged_for > 2 * self.ttl;
+                || (self.unchanged_for > 2 * self.ttl && !self.was_refused);
         };
         // The addresses are enough if the agent has exited, or has no ID (Patroni, an older release) and so leaves no better
         // evidence, unless a lock comes with the name.
@@ -113,8 +116,15 @@ pub mod tests {
             ("a pod that renews the lock", Some(no_session.clone()), None, true, 999, Never, false),
         ] {
             let unchanged_for = Duration::from_secs(seconds);
-            let newcomer = Newcomer { record: &own, server, is_lock_in_name, unchanged_for, ttl: TTL, expiry };
+            let newcomer =
+                Newcomer { record: &own, server, is_lock_in_name, was_refused: false, unchanged_for, ttl: TTL, expiry };
             assert_eq!(newcomer.may_claim(found.as_ref()), expected, "{case}");
+            let refused = Newcomer { was_refused: true, ..newcomer };
+            assert_eq!(
+                refused.may_claim(found.as_ref()),
+                expected && case != "a lock without a lease",
+                "{case}, refused"
+            );
         }
     }
 }

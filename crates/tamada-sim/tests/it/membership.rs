@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use tamada_sim::fault::{Fault, Operation, PlannedFault};
+use tamada_sim::fault::{DeletedKey, Fault, Operation, PlannedFault};
 use tamada_sim::mutant::Mutation;
+use tamada_sim::net::{Endpoint, LinkFault, Rule};
 use tamada_sim::script::{Script, Synchronous, Timeouts};
 use tamada_sim::trace::Trace;
 use tamada_sim::world::{Outcome, World};
@@ -17,6 +18,10 @@ const C: Host = Host(2);
 
 /// Each fault has its start and its duration, in seconds.
 fn run(synchronous: Synchronous, faults: &[(u64, u64, Fault)]) -> Outcome {
+    run_at(Timeouts::FAST, synchronous, faults)
+}
+
+fn run_at(timeouts: Timeouts, synchronous: Synchronous, faults: &[(u64, u64, Fault)]) -> Outcome {
     let seconds = Duration::from_secs;
     let faults =
         faults.iter().map(|(at, lasts, fault)| PlannedFault::at_time(seconds(*at), seconds(*lasts), fault.clone()));
@@ -25,7 +30,7 @@ fn run(synchronous: Synchronous, faults: &[(u64, u64, Fault)]) -> Outcome {
         has_agent_ids: true,
         faults: faults.collect(),
         faults_end: seconds(110),
-        ..Script::without_faults(1, Timeouts::FAST)
+        ..Script::without_faults(1, timeouts)
     };
     let outcome = World::new(script, Mutation::none(), Trace::on()).without_late_reloads().run();
     assert_eq!(outcome.violation, None);
@@ -68,6 +73,20 @@ fn a_refused_clone_does_not_take_over_as_a_synchronous_standby() {
     let outcome = run(Synchronous::On { strict: true, count: 1 }, &faults);
     assert_eq!(hosts_with(&outcome, "has not caught up since it was cloned or restored").first(), Some(&"d"));
     assert_eq!(outcome.lost, 0);
+}
+
+/// The clone finds a lock without a member key, which outlasts twice the `ttl` that it reads.
+#[test]
+fn a_refused_clone_does_not_take_the_lock_of_a_leader_that_is_cut_off() {
+    let cut = Rule { from: Some(Endpoint::Host(A)), to: None, traffic: None, fault: LinkFault::Cut };
+    let faults = [
+        (40, 65, Fault::CloneHost(A)),
+        (60, 45, Fault::Net(cut)),
+        (61, 0, Fault::DeleteKey(DeletedKey::Member(A))),
+        (62, 40, Fault::Operator(Operation::SetTtl { ttl: 5, loop_wait: 1, retry_timeout: 2 })),
+    ];
+    let outcome = run_at(Timeouts::DEFAULT, Synchronous::On { strict: true, count: 1 }, &faults);
+    assert_eq!((outcome.promotions, outcome.lost), (1, 0));
 }
 
 #[test]
