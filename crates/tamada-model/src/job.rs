@@ -55,6 +55,14 @@ pub enum CloneSource {
     WithoutLeader,
 }
 
+/// What becomes of the data that a reinitialization replaces.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum OldData {
+    Remove,
+    /// It may hold the only copy of a commit. The job is deferred unless the clone fits beside it.
+    SetAside,
+}
+
 /// A long-running operation. At most one runs at a time.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Job {
@@ -64,8 +72,8 @@ pub enum Job {
     PostBootstrap,
     /// Try the replica methods in order, then start as a standby.
     Clone { source: CloneSource, then_follow: Upstream },
-    /// Stop, remove the data, clone. `only_basebackup`: the request had `from_leader`.
-    Reinitialize { source: CloneSource, then_follow: Upstream, only_basebackup: bool },
+    /// Stop, remove the data or set it aside, clone. `only_basebackup`: the request had `from_leader`.
+    Reinitialize { source: CloneSource, then_follow: Upstream, only_basebackup: bool, old_data: OldData },
     /// Start a primary as it is, without recovery configuration. `sync_names` replaces its last
     /// `synchronous_standby_names`.
     StartPrimary { timeout: Duration, sync_names: Option<SyncNames> },

@@ -82,6 +82,7 @@ pub use process::primary::{RunningPrimary, RunningServer};
 pub use roles::{ADOPTED_ROLE_COMMENT, ADOPTED_ROLES};
 pub use slots::{SlotGap, SlotIdentity};
 pub use storage::DiskSpace;
+pub use storage::aside::{SetAside, data_set_aside};
 pub use supervisor::Postgres;
 pub use tools::has_waldump;
 pub use upgrade::MajorUpgrade;

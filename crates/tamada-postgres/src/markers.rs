@@ -39,6 +39,8 @@ pub(crate) enum Marker {
     Layout,
     /// The host's files that were moved out of a program's way, as JSON.
     Preserved,
+    /// The moves that set the cluster aside, as JSON.
+    SetAside,
     /// A point-in-time recovery has overwritten the data, and has not been completed.
     UnfinishedRestore,
     /// The data has gone back in time, and the agent's roles in it have not been set yet.
@@ -63,6 +65,7 @@ impl Marker {
             Marker::RewindBaseline => "rewind-baseline",
             Marker::Layout => "copy-layout",
             Marker::Preserved => "preserved-list",
+            Marker::SetAside => "set-aside-underway",
             Marker::UnfinishedRestore => "pitr-underway",
             Marker::RestoredRoles => "restored-roles",
             Marker::BaseConf => "base-conf",

@@ -202,6 +202,8 @@ impl PgEvent {
 pub enum RemovedBy {
     Clone,
     Reinitialize,
+    /// A reinitialization that keeps the data in another directory, which no agent reads.
+    SetAside,
     AbandonBootstrap,
     /// An operator, with `rm -rf`.
     Manual,

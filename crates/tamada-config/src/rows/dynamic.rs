@@ -40,7 +40,7 @@ pub(super) const ROWS: &[Row] = table![
     dynamic("max_timelines_history", Kind::Integer(Range::ANY))
         .default_of(|| Settings::default().max_timelines_history.to_string()),
     /// Clone a replica again if that loses no commit: it is only too far behind, or a failed pg_rewind has ruined its
-    /// data.
+    /// data. After a missed upgrade or a timeline ID collision, its data is set aside first.
     dynamic("auto_reinitialize", Kind::Bool).default("false"),
     /// Do not promote a replica whose timeline is older than the cluster's.
     dynamic("check_timeline", Kind::Truthy).default("false"),

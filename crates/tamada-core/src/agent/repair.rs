@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tamada_model::{Cluster, Job, JobEnd, Now, PostgresFacts, Upstream};
+use tamada_model::{Cluster, Job, JobEnd, Now, OldData, PostgresFacts, Upstream};
 
 use crate::types::state::Rewind;
 use crate::types::state::copy_backoff::CopyBackoff;
@@ -58,9 +58,12 @@ impl Agent {
                 Upstream::None => None,
             };
             self.rewind_ended(job, end, now);
-        } else if matches!((job, end), (Job::Reinitialize { .. }, JobEnd::Deferred(_))) {
+        } else if let (Job::Reinitialize { old_data, .. }, JobEnd::Deferred(why)) = (job, end) {
             // Nothing was removed or copied.
             reclone.backoff = reclone.backoff.map(CopyBackoff::one_less).filter(|backoff| backoff.count > 0);
+            if *old_data == OldData::SetAside {
+                reclone.deferred = Some((now.mono, why.clone()));
+            }
         } else if matches!(job, Job::Reinitialize { .. } | Job::Clone { .. }) {
             // The delay counts from the end of a clone, which may have taken longer than the delay.
             reclone.backoff = reclone.backoff.map(|backoff| CopyBackoff { last: now.mono, ..backoff });

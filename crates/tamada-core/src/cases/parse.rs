@@ -8,7 +8,7 @@ use std::time::Duration;
 use tamada_model::{
     CheckpointFirst, CloneSource, CommonTimeline, Comparison, ConfiguredUpstream, CrossSite, Divergence, FailsafeMode,
     FailsafeRequest, GuardMode, HistoryFile, Job, KeyVersion, LeaderTimeline, Lineage, Live, Lsn, Me, MemberName, Now,
-    PendingNames, PermanentSlot, PostgresFacts, Probe, ReadError, RecoveryMatch, RemoteMember, Removal,
+    OldData, PendingNames, PermanentSlot, PostgresFacts, Probe, ReadError, RecoveryMatch, RemoteMember, Removal,
     RestartConditions, Role, Roster, Schedule, ScheduledRestart, Settings, ShutdownPosition, StaleHistoryFile, Stop,
     StopMode, SyncNames, SyncState, SynchronousMode, Timeline, TimelineFingerprint, Upstream, UpstreamMember,
     Versioned, WalBytes, WalSender, Wall, WriteOutcome,
@@ -639,7 +639,15 @@ fn named_job(tokens: &mut Tokens<'_>) -> Job {
         ("start primary", Job::StartPrimary { timeout: Duration::from_secs(300), sync_names: None }),
         ("start standby", Job::StartStandby { upstream: then_follow.clone(), role: Role::Replica, timeout: None }),
         ("clone", Job::Clone { source: source.clone(), then_follow: then_follow.clone() }),
-        ("reinitialize", Job::Reinitialize { source, then_follow: then_follow.clone(), only_basebackup: false }),
+        (
+            "reinitialize",
+            Job::Reinitialize {
+                source,
+                then_follow: then_follow.clone(),
+                only_basebackup: false,
+                old_data: OldData::Remove,
+            },
+        ),
         ("rewind", Job::Rewind { from: then_follow, timeline: None, source_has_checkpointed: true }),
         ("restore", Job::Pitr(Box::new(super::pitr::restore()))),
         ("crash recovery", Job::CrashRecovery),

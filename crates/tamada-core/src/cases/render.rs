@@ -1,8 +1,8 @@
 //! Renders decisions and effects as the output lines of a text case.
 
 use tamada_model::{
-    CheckpointFirst, CloneSource, Code, ConsumerHistory, Job, LeaderTimeline, Member, MemberName, Operation, Severity,
-    SlotConsumer, SlotPlan, SlotServerRole, Status, Stop, StopMode, Upstream, WriteOutcome,
+    CheckpointFirst, CloneSource, Code, ConsumerHistory, Job, LeaderTimeline, Member, MemberName, OldData, Operation,
+    Severity, SlotConsumer, SlotPlan, SlotServerRole, Status, Stop, StopMode, Upstream, WriteOutcome,
 };
 
 use crate::agent::plan::{Action, Plan, Then};
@@ -285,9 +285,10 @@ pub fn job(job: &Job) -> String {
         Job::Bootstrap => "bootstrap".into(),
         Job::PostBootstrap => "post_bootstrap".into(),
         Job::Clone { source, then_follow } => format!("clone {}, then follow {}", from(source), upstream(then_follow)),
-        Job::Reinitialize { source, then_follow, only_basebackup } => {
+        Job::Reinitialize { source, then_follow, only_basebackup, old_data } => {
             let only = if *only_basebackup { " by basebackup only" } else { "" };
-            format!("reinitialize {}{only}, then follow {}", from(source), upstream(then_follow))
+            let first = if *old_data == OldData::SetAside { "set the data aside, " } else { "" };
+            format!("{first}reinitialize {}{only}, then follow {}", from(source), upstream(then_follow))
         }
         Job::StartPrimary { sync_names: Some(names), .. } => format!("start PostgreSQL as a primary with {names}"),
         Job::StartPrimary { timeout, sync_names: None } => format!("start PostgreSQL as it is within {timeout:?}"),

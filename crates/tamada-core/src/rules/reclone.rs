@@ -1,32 +1,42 @@
 //! Clones a replica again if its data is of no use, and replacing it loses no commit (`auto_reinitialize`).
 //!
-//! Two kinds of data qualify. Data that is only too far behind is a prefix of the leader's, which a comparison in the
-//! same cycle must show. Data that a rewind has ruined cannot be read any more. Intact data that has diverged never
-//! qualifies, because it may hold the only copy of a commit, and neither does data whose rewind shows no write.
+//! Two kinds of data are removed. Data that is only too far behind is a prefix of the leader's, which a comparison in the
+//! same cycle must show. Data that a rewind has ruined cannot be read any more. Data whose rewind shows no write
+//! may be intact, and stays.
+//!
+//! Two kinds are intact and may hold the only copy of a commit, so they are set aside: data of a major version that the
+//! cluster has left, and data that cannot be rewound because a timeline ID was used twice. Other diverged data stays.
 
 use std::time::Duration;
 
 use tamada_model::{
-    CloneSource, Cluster, Comparison, Divergence, Job, Member, Probe, ReadError, Role, Standstill, Stuck, Upstream,
-    WalSource,
+    CloneSource, Cluster, Comparison, Divergence, Job, Member, OldData, Probe, ReadError, Role, Standstill, Stuck,
+    UpgradePhase, Upstream, WalSource,
 };
 
-use crate::rules::divergence::rewind::is_beyond_rewind;
-use crate::rules::divergence::{DivergenceResult, classify_in_cluster};
-use crate::rules::{pitr, upstream};
+use crate::rules::divergence::follow_check::detached_findings;
+use crate::rules::divergence::rewind::{is_beyond_rewind, with_findings};
+use crate::rules::divergence::{DivergenceResult, classify_in_cluster, collision_beyond_rewind};
+use crate::rules::{pitr, upgrade, upstream};
 use crate::types::decision::{Decision, Fact, Reason, Step, Unusable};
 use crate::types::state::{Rewind, StateUpdate};
 use crate::types::view::{CompareWith, View};
 
 /// How long an archive may fail to deliver WAL before the data is given up. It may only be unreachable.
 const ARCHIVE_GRACE: Duration = Duration::from_secs(30);
+/// Each attempt to set the data aside measures both it and the source.
+pub const SET_ASIDE_RETRY: Duration = Duration::from_secs(30);
 
 /// Why unusable data is not replaced now.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Hold {
     SettingOff,
     Paused,
     NoHealthyLeader,
+    RecoveryNotComplete,
+    UpgradeNotFinalized,
+    /// The job could not set the data aside, for this reason.
+    Deferred(String),
     /// The leader is not known to have all local WAL.
     MayHoldOnlyCopy,
     ArchiveMayReturn,
@@ -47,8 +57,15 @@ pub fn plan(view: &View<'_>) -> Option<Result<Step, Hold>> {
 
 fn unusable(view: &View<'_>) -> Option<Unusable> {
     let rewind = view.state.divergence.rewind;
+    if view.cluster().is_some_and(|cluster| upgrade::has_retired_data(view, cluster)) {
+        return Some(Unusable::Retired);
+    }
     if view.has_unfinished_rewind() {
         return (rewind == Rewind::Failed || is_beyond_rewind(view)).then_some(Unusable::PartlyRewound);
+    }
+    // In a standby cluster, it may be the leader whose history is not the source's.
+    if let Some(timeline) = collision_beyond_rewind(view).filter(|_| view.settings.standby_cluster.is_none()) {
+        return Some(Unusable::TimelineIdCollision(timeline));
     }
     match view.postgres().stuck() {
         Some(Stuck::Diverged { .. }) => None,
@@ -71,13 +88,21 @@ fn is_inconsistent(view: &View<'_>) -> bool {
 }
 
 fn replace(view: &View<'_>, cluster: &Cluster, unusable: Unusable) -> Result<Step, Hold> {
+    let old_data = match unusable {
+        Unusable::Behind(_) | Unusable::PartlyRewound | Unusable::NeverConsistent => OldData::Remove,
+        Unusable::TimelineIdCollision(_) | Unusable::Retired => OldData::SetAside,
+    };
+    let removes = old_data == OldData::Remove;
     // With a point-in-time recovery, the operator has agreed to replace all older data.
-    let predates_pitr = pitr::predated(view).is_some();
+    let predates_pitr = removes && pitr::predated(view).is_some();
     if !view.settings.auto_reinitialize && !predates_pitr {
         return Err(Hold::SettingOff);
     }
     if view.settings.pause {
         return Err(Hold::Paused);
+    }
+    if !removes {
+        may_set_aside(view, cluster)?;
     }
     let leads =
         |leader: &&Member| leader.is_running() && matches!(leader.role, Some(Role::Primary | Role::StandbyLeader));
@@ -87,7 +112,7 @@ fn replace(view: &View<'_>, cluster: &Cluster, unusable: Unusable) -> Result<Ste
     if let Some(backoff) = backoff.filter(|backoff| view.now.mono < backoff.next()) {
         return Err(Hold::Backoff(backoff.delay()));
     }
-    if view.present().is_some_and(|present| present.rewind_shows_no_write) && !predates_pitr {
+    if view.present().is_some_and(|present| present.rewind_shows_no_write) && removes && !predates_pitr {
         return Err(Hold::MayHoldOnlyCopy);
     }
     if let Unusable::Behind(stuck) = &unusable {
@@ -112,10 +137,33 @@ fn replace(view: &View<'_>, cluster: &Cluster, unusable: Unusable) -> Result<Ste
         source: source.unwrap_or(CloneSource::Member { member: leader, is_leader: true }),
         then_follow: upstream::after_clone(view, cluster),
         // A replica method may restore the backup that was just of no use, or one of an abandoned history.
-        only_basebackup: backoff.is_some() || predates_pitr,
+        only_basebackup: backoff.is_some() || predates_pitr || !removes,
+        old_data,
     };
-    let decision = Decision::run(job, Reason::Recloning(unusable));
-    Ok(decision.update(StateUpdate::Rewind(Rewind::Unchecked)).update(StateUpdate::Recloning).into())
+    // A collision stays on record until the data has moved, because the job may find no room.
+    let updates = match unusable {
+        Unusable::TimelineIdCollision(_) => detached_findings(view).0,
+        Unusable::Behind(_) | Unusable::PartlyRewound | Unusable::NeverConsistent | Unusable::Retired => {
+            vec![StateUpdate::Rewind(Rewind::Unchecked)]
+        }
+    };
+    let decision = Decision::run(job, Reason::Recloning(unusable)).update(StateUpdate::Recloning);
+    Ok(with_findings(decision.into(), updates, Vec::new()))
+}
+
+/// Intact data stays in place while the operator can still take the cluster back to an earlier state.
+fn may_set_aside(view: &View<'_>, cluster: &Cluster) -> Result<(), Hold> {
+    if cluster.active_pitr().is_some() {
+        return Err(Hold::RecoveryNotComplete);
+    }
+    let is_open = |phase: UpgradePhase| phase.is_active() || phase == UpgradePhase::Completed;
+    if cluster.upgrade.as_ref().is_some_and(|key| is_open(key.value.phase)) {
+        return Err(Hold::UpgradeNotFinalized);
+    }
+    match &view.state.reclone.deferred {
+        Some((at, why)) if view.now.mono.since(*at) < SET_ASIDE_RETRY => Err(Hold::Deferred(why.clone())),
+        Some(_) | None => Ok(()),
+    }
 }
 
 /// Equal history files are not enough: two promotions at one position write the same file, and the leader no longer has

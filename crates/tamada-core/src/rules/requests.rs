@@ -2,8 +2,8 @@
 //! come here: the agent sees them in its next read.
 
 use tamada_model::{
-    Action, CloneSource, Cluster, Job, JobEnd, Member, Ongoing, Reinitialize, Reply, Request, RestartConditions,
-    ScheduledRestart,
+    Action, CloneSource, Cluster, Job, JobEnd, Member, OldData, Ongoing, Reinitialize, Reply, Request,
+    RestartConditions, ScheduledRestart,
 };
 
 use crate::rules::restart::{conditions_hold, job};
@@ -158,6 +158,7 @@ fn reinitialize(view: &View<'_>, options: Reinitialize, busy: Option<&str>) -> R
             source,
             then_follow: upstream::after_clone(view, cluster),
             only_basebackup: options.from_leader,
+            old_data: OldData::Remove,
         }),
     }
 }

@@ -546,6 +546,10 @@ pub enum Unusable {
     PartlyRewound,
     /// It lacks WAL of an abandoned timeline to become consistent.
     NeverConsistent,
+    /// Its history has another timeline with this ID than the leader's, and pg_rewind cannot tell the two apart.
+    TimelineIdCollision(tamada_model::Timeline),
+    /// It is of a major version that the cluster has left.
+    Retired,
 }
 
 /// When an interrupted rewind is retried.

@@ -6,11 +6,9 @@ use std::time::Duration;
 use tamada_model::WalBytes;
 
 use super::RestoredCopy;
+use crate::storage::space_for_copy;
 use crate::{CancelToken, DiskSpace, PgError, Postgres};
 
-const MAX_RESERVE: u64 = 16 << 30;
-/// For the WAL during the replay, in addition to a tenth of the backup.
-const MIN_WAL: u64 = 64 << 20;
 /// Linux allows 107 bytes for the path of a socket, which ends in `/.s.PGSQL.65535`.
 const MAX_DIRECTORY_BYTES: usize = 92;
 const BUSY_INTERVAL: Duration = Duration::from_millis(200);
@@ -56,9 +54,9 @@ impl SpaceGuard {
             tokio::time::sleep(self.interval).await;
             let directory = self.directory.clone();
             if let Ok(Ok(space)) = self.postgres.0.disk.polls.run(DISK_TIMEOUT, move || DiskSpace::of(&directory)).await
-                && space.free_bytes < reserve(&space)
+                && space.free_bytes < space.reserve()
             {
-                let (reserve, directory) = (pretty(reserve(&space)), self.directory.display());
+                let (reserve, directory) = (pretty(space.reserve()), self.directory.display());
                 return PgError::Misconfigured(format!(
                     "the copy was given up, because less than {reserve} was left on the disk of {directory}"
                 ));
@@ -84,21 +82,15 @@ fn check(directory: &Path, data_dir: &Path, size: u64) -> Result<(), PgError> {
         return refuse(format!("{existing:?} is not writable: create {copies:?}, owned by the agent's user"));
     }
     let space = DiskSpace::of(&existing).map_err(PgError::file("reading the free space of", &existing))?;
-    let (needed, reserve) = (size.saturating_add(size / 10 + MIN_WAL), reserve(&space));
-    // Some file systems report no size.
-    if reserve > 0 && space.free_bytes < needed.saturating_add(reserve) {
-        let [needed, reserve, free] = [needed, reserve, space.free_bytes].map(pretty);
+    let needed = space_for_copy(size);
+    if !space.has_room_for(needed) {
+        let [needed, reserve, free] = [needed, space.reserve(), space.free_bytes].map(pretty);
         return refuse(format!(
             "the copy needs {needed} and must leave {reserve} free, but the disk has {free}: make {copies:?} a link to a \
              directory on another disk"
         ));
     }
     Ok(())
-}
-
-/// What a copy leaves free for the member.
-fn reserve(space: &DiskSpace) -> u64 {
-    (space.used_bytes.saturating_add(space.free_bytes) / 10).min(MAX_RESERVE)
 }
 
 fn pretty(bytes: u64) -> String {

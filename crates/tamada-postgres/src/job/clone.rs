@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use tamada_model::{CloneSource, Discarded, JobEnd, POSTGRES_PORT, Role, State, Upstream};
+use tamada_model::{CloneSource, Discarded, JobEnd, OldData, POSTGRES_PORT, Role, State, Upstream};
 use tamada_pg_client::dsn;
 use tamada_pg_client::dsn::Dsn;
 
@@ -13,7 +13,7 @@ use crate::configure::files;
 use crate::inspect::data_dir;
 use crate::markers::Marker;
 use crate::pgpass;
-use crate::storage::{Replaces, fstab};
+use crate::storage::{Replaces, aside, fstab};
 use crate::{PgError, Postgres};
 
 /// The server to copy from, in the form that replica methods need.
@@ -32,6 +32,14 @@ pub(super) struct Source {
 enum UseRepository {
     Yes,
     No,
+}
+
+/// The end of a reinitialization that has failed before it changed the data.
+fn unchanged(error: PgError) -> Outcome {
+    match error {
+        PgError::Cancelled => Err(error),
+        _ => Ok(JobEnd::Deferred(format!("not reinitialized, and the data is unchanged: {}", error.with_causes()))),
+    }
 }
 
 impl Postgres {
@@ -80,6 +88,7 @@ impl Postgres {
         source: &CloneSource,
         upstream: &Upstream,
         only_basebackup: bool,
+        old_data: OldData,
         handle: &JobHandle,
     ) -> Outcome {
         let markers = self.0.markers.clone();
@@ -95,7 +104,10 @@ impl Postgres {
         let checks = async {
             // The copy checks this too, but only after the server has been stopped.
             self.files(|config| fstab::check_mounted(&config.data_dir)).await?;
-            self.has_unarchived_wal().await?;
+            match old_data {
+                OldData::Remove => drop(self.has_unarchived_wal().await?),
+                OldData::SetAside => self.check_room_beside_data(source).await?,
+            }
             self.source_major(source).await
         };
         let other_major = match checks.await {
@@ -105,9 +117,15 @@ impl Postgres {
                 return Ok(JobEnd::Deferred(format!("not reinitialized, and nothing removed: {why}")));
             }
         };
-        if other_major.is_some() {
-            // No method can reuse data of another version, and the newest backup may be of that version too.
-            self.remove_data(handle).await?;
+        if other_major.is_some() || old_data == OldData::SetAside {
+            // No method can reuse the data, and the newest backup may be of the same version or history as it.
+            match old_data {
+                OldData::Remove => self.remove_data(handle).await?,
+                OldData::SetAside => match self.set_data_aside(handle).await {
+                    Err(error) if self.has_complete_data().await? => return unchanged(error),
+                    ended => ended?,
+                },
+            };
             self.use_programs(other_major);
             self.clone_by(UseRepository::No, &["basebackup".to_owned()], source, Replaces::Nothing, handle).await?;
             return self.start_copy(source, upstream, handle).await;
@@ -121,18 +139,25 @@ impl Postgres {
             Err(error) if self.has_complete_data().await? && !self.has_unfinished_restore().await? => {
                 self.reread_version().await?;
                 self.set_role(role);
-                return match error {
-                    PgError::Cancelled => Err(error),
-                    _ => Ok(JobEnd::Deferred(format!(
-                        "not reinitialized, and the data is unchanged: {}",
-                        error.with_causes()
-                    ))),
-                };
+                return unchanged(error);
             }
             Err(error) => Err(error),
         };
         self.report_discarded_wal(discarded);
         end
+    }
+
+    async fn check_room_beside_data(&self, source: &CloneSource) -> Result<(), PgError> {
+        let (markers, source_bytes) = (self.0.markers.clone(), self.size_of_source(source).await);
+        self.files(move |config| aside::check(config, source_bytes, &markers)).await
+    }
+
+    /// `None` also if the rewind user may not connect to every database.
+    async fn size_of_source(&self, source: &CloneSource) -> Option<u64> {
+        let CloneSource::Member { member, .. } = source else { return None };
+        let mut client = self.0.connector.connect_to(&member.host, member.port).await.ok()?;
+        let sql = "SELECT pg_catalog.sum(pg_catalog.pg_database_size(oid)) FROM pg_catalog.pg_database";
+        client.query_row(sql).await.ok()?.text(0).parse().ok()
     }
 
     /// Measures the WAL that this member has and the cluster lacks, before the data is removed.

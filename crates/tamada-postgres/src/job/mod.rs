@@ -84,8 +84,8 @@ impl Postgres {
             Job::Bootstrap => self.bootstrap(handle).await,
             Job::PostBootstrap => self.post_bootstrap(handle).await,
             Job::Clone { source, then_follow } => self.clone_and_follow(&source, &then_follow, handle).await,
-            Job::Reinitialize { source, then_follow, only_basebackup } => {
-                self.reinitialize(&source, &then_follow, only_basebackup, handle).await
+            Job::Reinitialize { source, then_follow, only_basebackup, old_data } => {
+                self.reinitialize(&source, &then_follow, only_basebackup, old_data, handle).await
             }
             Job::StartPrimary { timeout, sync_names } => self.start_primary(timeout, sync_names, handle).await,
             Job::StartStandby { upstream, role, timeout } => self.follow(&upstream, role, timeout, handle).await,

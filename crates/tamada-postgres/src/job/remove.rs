@@ -1,4 +1,4 @@
-//! Removes the data directory, or moves it aside after a failed bootstrap.
+//! Removes the data, or moves it aside: after a failed bootstrap, or because it may hold the only copy of a commit.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use super::{JobHandle, Outcome};
 use crate::Postgres;
 use crate::configure::files;
 use crate::state::BootstrapState;
-use crate::storage::Layout;
+use crate::storage::{Layout, aside};
 
 impl Postgres {
     /// Keeps the files of a failed bootstrap for diagnosis.
@@ -52,6 +52,15 @@ impl Postgres {
         .await?;
         self.data_is_gone();
         self.enter_state(State::Stopped, handle);
+        Ok(JobEnd::Done)
+    }
+
+    /// Unarchived WAL stays with the data. It is of another history than the cluster's, and would damage the archive.
+    pub(super) async fn set_data_aside(&self, handle: &JobHandle) -> Outcome {
+        self.stop(&immediately(Some(self.config().retry_timeout)), RunCallback::Yes, handle).await?;
+        let markers = self.0.markers.clone();
+        self.files(move |config| aside::set_aside(config, &markers)).await?;
+        self.data_is_gone();
         Ok(JobEnd::Done)
     }
 

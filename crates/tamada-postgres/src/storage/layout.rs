@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use tamada_model::{PgMajor, PostgresConfig};
 
 use super::staging::STAGING;
-use super::{Baseline, failed, fingerprint, other_servers, ownership, tree};
+use super::{Baseline, aside, failed, fingerprint, other_servers, ownership, tree};
 use crate::PgError;
 use crate::inspect::data_dir;
 use crate::markers::{Marker, Markers};
@@ -42,6 +42,8 @@ pub(crate) struct Layout {
 
 impl Layout {
     /// The layout of an unfinished copy, or else the one that the directory has now.
+    ///
+    /// Every removal and every copy begins here, so data that is only partly set aside is first moved to safety.
     pub fn survey(config: &PostgresConfig, markers: &Markers) -> Result<Self, PgError> {
         let data_dir = &config.data_dir;
         if data_dir.is_symlink() && !data_dir.exists() {
@@ -49,6 +51,7 @@ impl Layout {
                 "data directory {data_dir:?} is a link to a directory that does not exist: mount or create its target"
             )));
         }
+        aside::complete_interrupted(data_dir, markers)?;
         let unfinished = markers.is_unfinished_copy(data_dir);
         let saved = Self::load(config, markers).filter(|_| unfinished || !data_dir::has_control_file(data_dir));
         let (tablespace_links, host_entries) = match saved {

@@ -5,6 +5,7 @@
 //! Everything here may wait for a disk, and runs on a blocking thread.
 
 mod appeared;
+pub(crate) mod aside;
 mod failed;
 mod fingerprint;
 pub mod fstab;
@@ -30,6 +31,10 @@ pub(crate) use fingerprint::{forget_harmless_rewind, rewind_baseline, size_of_cl
 pub(crate) use layout::Layout;
 pub(crate) use ownership::{is_cluster_data, is_wal};
 
+const MAX_RESERVE: u64 = 16 << 30;
+/// For the WAL during a copy's replay, in addition to a tenth of its data.
+const MIN_WAL: u64 = 64 << 20;
+
 /// The space on a file system. Blocks that are reserved for root count as neither used nor free.
 pub struct DiskSpace {
     pub used_bytes: u64,
@@ -45,6 +50,21 @@ impl DiskSpace {
             free_bytes: status.f_bavail.saturating_mul(status.f_frsize),
         })
     }
+
+    /// What a second copy of the data leaves free for the member.
+    pub(crate) fn reserve(&self) -> u64 {
+        (self.used_bytes.saturating_add(self.free_bytes) / 10).min(MAX_RESERVE)
+    }
+
+    /// Also true of a file system that reports no size.
+    pub(crate) fn has_room_for(&self, bytes: u64) -> bool {
+        self.reserve() == 0 || self.free_bytes >= bytes.saturating_add(self.reserve())
+    }
+}
+
+/// What a copy of this much data takes, with its WAL.
+pub(crate) fn space_for_copy(bytes: u64) -> u64 {
+    bytes.saturating_add(bytes / 10 + MIN_WAL)
 }
 
 /// The free space on the directory's file system; `None` if it reports no size.
@@ -72,6 +92,7 @@ pub(crate) fn recover(config: &PostgresConfig, markers: &Markers) -> Result<(), 
     }
     // The copy never began, or an operator has restored the directory since.
     if data_dir::is_complete(data_dir, markers) {
+        aside::forget(markers);
         markers.erase(Marker::Copy);
         markers.erase(Marker::Layout);
     }

@@ -64,7 +64,7 @@ pub(crate) fn before_rewind(data_dir: &Path, major: PgMajor, markers: &Markers) 
 }
 
 /// pg_rewind would change or delete the files of a server that shares a directory, and moving them would break it too.
-fn check_not_shared(data_dir: &Path, directories: &BTreeSet<PathBuf>) -> Result<(), PgError> {
+pub(super) fn check_not_shared(data_dir: &Path, directories: &BTreeSet<PathBuf>) -> Result<(), PgError> {
     for server in other_servers::running(data_dir) {
         if let Some(shared) = server.tablespaces.iter().chain(&server.wal_dir).find(|d| directories.contains(*d)) {
             return Err(PgError::Misconfigured(format!(

@@ -179,7 +179,12 @@ async fn interrupted_keep_data_method_counts_as_empty() {
     config.methods.insert("own".into(), document(section));
     node.postgres.reconfigure(config, false).await;
     let source = CloneSource::Member { member: primary.member(), is_leader: true };
-    let job = Job::Reinitialize { source, then_follow: primary.upstream(), only_basebackup: false };
+    let job = Job::Reinitialize {
+        source,
+        then_follow: primary.upstream(),
+        only_basebackup: false,
+        old_data: OldData::Remove,
+    };
     let postgres = node.postgres.clone();
     let running = tokio::spawn(async move { postgres.run(job, JobHandle::new(State::Stopped)).await });
     await_file(&node.config.data_dir.join("copy.underway")).await;
@@ -245,7 +250,8 @@ async fn reinitialize_replaces_the_data() {
     let standby = Node::standby_of(&primary, "b").await;
     std::fs::write(standby.config.data_dir.join("remains"), "").unwrap();
     let source = CloneSource::Member { member: primary.member(), is_leader: true };
-    let job = Job::Reinitialize { source, then_follow: primary.upstream(), only_basebackup: true };
+    let job =
+        Job::Reinitialize { source, then_follow: primary.upstream(), only_basebackup: true, old_data: OldData::Remove };
     assert_eq!(standby.run(job).await, JobEnd::Done);
     assert!(!standby.config.data_dir.join("remains").exists());
     standby.until("it streams", Node::streams).await;
@@ -257,7 +263,12 @@ async fn reinitialize_keeps_the_data_if_the_source_is_down() {
     let standby = Node::standby_of(&primary, "b").await;
     assert!(matches!(primary.run(Job::Stop(fast_stop())).await, JobEnd::Stopped(_)));
     let source = CloneSource::Member { member: primary.member(), is_leader: true };
-    let job = Job::Reinitialize { source, then_follow: primary.upstream(), only_basebackup: false };
+    let job = Job::Reinitialize {
+        source,
+        then_follow: primary.upstream(),
+        only_basebackup: false,
+        old_data: OldData::Remove,
+    };
     let end = standby.run(job).await;
     assert!(matches!(&end, JobEnd::Deferred(why) if why.contains("nothing removed")), "{end:?}");
     let facts = standby.probe().await;

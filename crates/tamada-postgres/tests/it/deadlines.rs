@@ -171,7 +171,8 @@ async fn successor_of(a: &Node) -> (Node, Job) {
     assert_eq!(b.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
     b.make_slot(a).await;
     let source = CloneSource::Member { member: b.member(), is_leader: true };
-    let job = Job::Reinitialize { source, then_follow: b.upstream(), only_basebackup: false };
+    let job =
+        Job::Reinitialize { source, then_follow: b.upstream(), only_basebackup: false, old_data: OldData::Remove };
     (b, job)
 }
 

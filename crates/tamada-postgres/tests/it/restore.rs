@@ -229,7 +229,8 @@ async fn a_clone_without_a_leader_gets_the_agents_roles_when_it_is_promoted() {
         node.run(Job::Reinitialize {
             source: CloneSource::WithoutLeader,
             then_follow: Upstream::None,
-            only_basebackup: false
+            only_basebackup: false,
+            old_data: OldData::Remove
         })
         .await,
         JobEnd::Done

@@ -192,8 +192,12 @@ async fn with_script_method() -> (Node, Job, PathBuf) {
     let node = primary_with_tablespace().await;
     node.run(Job::Stop(fast_stop())).await;
     let data = node.dir().join("ts").join(names(&node.dir().join("ts")).remove(0));
-    let job =
-        Job::Reinitialize { source: CloneSource::WithoutLeader, then_follow: Upstream::None, only_basebackup: false };
+    let job = Job::Reinitialize {
+        source: CloneSource::WithoutLeader,
+        then_follow: Upstream::None,
+        only_basebackup: false,
+        old_data: OldData::Remove,
+    };
     (node, job, data)
 }
 

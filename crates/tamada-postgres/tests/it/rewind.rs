@@ -85,7 +85,8 @@ async fn reinitialize_reports_discarded_wal() {
     let alone = Job::StartStandby { upstream: Upstream::None, role: Role::Replica, timeout: None };
     assert_eq!(a.run(alone).await, JobEnd::Done);
     let source = CloneSource::Member { member: b.member(), is_leader: true };
-    let job = Job::Reinitialize { source, then_follow: b.upstream(), only_basebackup: false };
+    let job =
+        Job::Reinitialize { source, then_follow: b.upstream(), only_basebackup: false, old_data: OldData::Remove };
     assert_eq!(a.run(job).await, JobEnd::Done);
     let lost = a.probe().await.discarded.expect("it had more than b");
     assert_eq!((lost.timeline, lost.transactions), (Timeline::FIRST, Some(1)), "{lost}");

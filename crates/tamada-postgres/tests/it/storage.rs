@@ -32,7 +32,7 @@ fn volume(path: PathBuf) -> PathBuf {
 
 fn reinit_from(primary: &Node) -> Job {
     let source = CloneSource::Member { member: primary.member(), is_leader: true };
-    Job::Reinitialize { source, then_follow: primary.upstream(), only_basebackup: false }
+    Job::Reinitialize { source, then_follow: primary.upstream(), only_basebackup: false, old_data: OldData::Remove }
 }
 
 /// Makes a shell script the only replica method. It gets the data directory as `$1`.
@@ -146,6 +146,35 @@ async fn volumes_survive_clone_failed_reinit_and_reinit() {
     assert_runs_on_volumes(&node).await;
     assert_eq!(node.read("server.key"), "b's");
     assert!(node.config.data_dir.join("log").is_symlink());
+}
+
+#[tokio::test]
+async fn data_that_is_set_aside_can_be_read_beside_the_new_clone() {
+    let primary = primary_with_tablespace().await;
+    let node = on_volumes(&primary).await;
+    assert_eq!(node.run(clone_from(&primary)).await, JobEnd::Done);
+    assert_eq!(node.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    node.sql("INSERT INTO t VALUES (-7)").await;
+    let source = CloneSource::Member { member: primary.member(), is_leader: true };
+    let (then_follow, old_data) = (primary.upstream(), OldData::SetAside);
+    let job = Job::Reinitialize { source, then_follow, only_basebackup: true, old_data };
+
+    fs::set_permissions(node.dir(), fs::Permissions::from_mode(0o500)).unwrap();
+    let end = node.run(job.clone()).await;
+    fs::set_permissions(node.dir(), fs::Permissions::from_mode(0o700)).unwrap();
+    assert!(matches!(&end, JobEnd::Deferred(why) if why.contains("its parent is not writable")), "{end:?}");
+    assert_eq!(node.sql("SELECT min(x) FROM t").await.as_deref(), Some("-7"));
+
+    assert_eq!(node.run(job).await, JobEnd::Done);
+    assert_runs_on_volumes(&node).await;
+    // A later reinitialization leaves it alone.
+    assert_eq!(node.run(reinit_from(&primary)).await, JobEnd::Done);
+    let [kept] = &tamada_postgres::data_set_aside(&node.config.data_dir)[..] else { panic!("there is one copy") };
+    assert_eq!(kept.tablespaces, [node.dir().join("ts.set-aside.1")]);
+    let read = format!("echo 'SELECT min(x) FROM t' | {}/postgres --single -D \"$0\" postgres", bin_dir().display());
+    let output = std::process::Command::new("sh").args(["-c", &read]).arg(&kept.data_dir).output().unwrap();
+    assert!(String::from_utf8_lossy(&output.stdout).contains("min = \"-7\""), "{output:?}");
+    assert_runs_on_volumes(&node).await;
 }
 
 #[tokio::test]

@@ -214,7 +214,8 @@ async fn a_reserve_returns_to_the_old_version_and_is_cloned() {
     lead(&b).await;
     b.make_slot(&a).await;
     let source = CloneSource::Member { member: b.member(), is_leader: true };
-    let reinitialize = Job::Reinitialize { source, then_follow: b.upstream(), only_basebackup: false };
+    let reinitialize =
+        Job::Reinitialize { source, then_follow: b.upstream(), only_basebackup: false, old_data: OldData::Remove };
     assert_eq!(a.run(reinitialize).await, JobEnd::Done);
     task(&a, UpgradeTask::Clean).await.unwrap();
     assert_only(&a, plan.from).await;

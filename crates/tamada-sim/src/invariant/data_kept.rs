@@ -1,5 +1,6 @@
 //! Invariant: a data directory is removed only if another member has all its WAL, or an operator allowed it.
-//! Data that an unfinished rewind has made unreadable is no copy of anything.
+//! Data that an unfinished rewind has made unreadable is no copy of anything. Data that is set aside is kept, but no
+//! member has it any more, so it does not justify another removal.
 
 use std::collections::BTreeSet;
 
@@ -39,8 +40,8 @@ impl DataKept {
             .filter(|other| other != host)
             .filter_map(|other| world.pg.data(other))
             .any(|point| wal.is_ancestor(*had, point));
-        // The data of a failed bootstrap is renamed, not removed.
-        let aside = *by == RemovedBy::AbandonBootstrap;
+        // Such data is renamed, not removed.
+        let aside = matches!(by, RemovedBy::AbandonBootstrap | RemovedBy::SetAside);
         let is_forked = world.pg.twin_of(*host).is_some() && clones::has_forked_a_timeline(world);
         if elsewhere || aside || is_forked || *by == RemovedBy::Manual || self.allowed.contains(host) {
             return Ok(());
@@ -69,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn removing_the_only_copy_violates_unless_done_manually() {
+    fn removing_the_only_copy_violates_unless_done_manually_or_set_aside() {
         let mut world = with_b_behind();
         // After this, only `a` has its latest writes.
         world.with_pg(|pg, now, _| pg.wipe_data(Host(2), now));
@@ -78,8 +79,9 @@ mod tests {
             let event = removed(&world, A, by);
             assert!(DataKept::default().on_pg_event(&event, &world).is_err(), "{by:?}");
         }
-        let event = removed(&world, A, RemovedBy::Manual);
-        assert_eq!(DataKept::default().on_pg_event(&event, &world), Ok(()));
+        for by in [RemovedBy::Manual, RemovedBy::SetAside] {
+            assert_eq!(DataKept::default().on_pg_event(&removed(&world, A, by), &world), Ok(()), "{by:?}");
+        }
     }
 
     #[test]

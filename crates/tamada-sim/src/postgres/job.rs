@@ -17,8 +17,8 @@ use std::time::Duration;
 
 use tamada_core::JobId;
 use tamada_model::{
-    CheckpointFirst, CloneSource, Job, JobEnd, LogicalSlot, Role, ShutdownPosition, Slot, State, Stop, StopMode,
-    Timeline, Upstream,
+    CheckpointFirst, CloneSource, Job, JobEnd, LogicalSlot, OldData, Role, ShutdownPosition, Slot, State, Stop,
+    StopMode, Timeline, Upstream,
 };
 
 use super::node::Phase;
@@ -72,6 +72,8 @@ pub(crate) enum Task {
     CheckEmpty,
     /// Checks that the source accepts connections before any data is removed.
     FindSource(Host),
+    /// Defers the job unless a clone fits beside the data.
+    CheckRoom,
     /// Takes a base backup. `by` is the job to which a removal of existing data is attributed.
     Copy {
         from: Option<Host>,
@@ -203,14 +205,18 @@ impl PgModel {
             Job::Clone { source, then_follow } => {
                 vec![Task::CheckEmpty, copy(source, RemovedBy::Clone), follow(then_follow, Role::Replica, None)]
             }
-            Job::Reinitialize { source, then_follow, only_basebackup: _ } => {
+            Job::Reinitialize { source, then_follow, only_basebackup: _, old_data } => {
+                let (check, by) = match old_data {
+                    OldData::Remove => (None, RemovedBy::Reinitialize),
+                    OldData::SetAside => (Some(Task::CheckRoom), RemovedBy::SetAside),
+                };
                 let find = self.source(source).map(Task::FindSource);
                 let remaining = [
                     Task::Stop(immediate_stop(), Callbacks::Fire),
-                    copy(source, RemovedBy::Reinitialize),
+                    copy(source, by),
                     follow(then_follow, Role::Replica, None),
                 ];
-                find.into_iter().chain(remaining).collect()
+                find.into_iter().chain(check).chain(remaining).collect()
             }
             Job::StartPrimary { timeout, .. } => vec![Task::Start(Start::primary(Some(*timeout)))],
             Job::StartStandby { upstream, role, timeout } => vec![follow(upstream, *role, *timeout)],
@@ -274,6 +280,7 @@ impl PgModel {
                 Progress::Next
             }
             Task::CheckEmpty => self.check_empty(host),
+            Task::CheckRoom => self.check_room(host),
             Task::Detach => self.detach(host),
             Task::InitDb => self.initdb(host),
             Task::PostBootstrap => self.post_bootstrap(host),

@@ -8,7 +8,7 @@ use crate::Host;
 use crate::ledger::{Acknowledged, WriteStatus};
 use crate::member::RunState;
 use crate::net::{Endpoint, Traffic};
-use crate::postgres::{PgEvent, SyncNames};
+use crate::postgres::{PgEvent, RemovedBy, SyncNames};
 use crate::wal::{BranchId, Point};
 use tamada_core::Event;
 
@@ -123,6 +123,9 @@ impl World {
                 self.count_lost(branch);
                 let timeline = self.pg.wal().timeline(branch);
                 self.trace.record(self.now, Some(host), || format!("PostgreSQL is writable on timeline {timeline}"));
+            }
+            PgEvent::Removed { host, by: RemovedBy::SetAside, .. } => {
+                self.trace.record(self.now, Some(host), || "data set aside".into());
             }
             PgEvent::Removed { host, .. } => self.trace.record(self.now, Some(host), || "data removed".into()),
             PgEvent::Writable { host } => {

@@ -6,7 +6,7 @@
 use serde_json::{Value, json};
 use tamada_core::JobId;
 use tamada_model::{
-    CheckpointFirst, CloneSource, ConfiguredUpstream, Job, RecoveryMatch, Role, Stop, StopMode, Upstream,
+    CheckpointFirst, CloneSource, ConfiguredUpstream, Job, OldData, RecoveryMatch, Role, Stop, StopMode, Upstream,
     UpstreamMember,
 };
 
@@ -124,7 +124,12 @@ impl World {
         let is_prefix = points.is_some_and(|(here, there)| wal.is_ancestor(here, there));
         if !has_more && (!is_prefix || self.pg.never_streams(site, leader)) {
             let source = CloneSource::Member { member, is_leader: true };
-            return Some(Job::Reinitialize { source, then_follow: upstream, only_basebackup: false });
+            return Some(Job::Reinitialize {
+                source,
+                then_follow: upstream,
+                only_basebackup: false,
+                old_data: OldData::Remove,
+            });
         }
         if !runs {
             return Some(Job::StartStandby { upstream, role: Role::Replica, timeout: None });

@@ -54,3 +54,16 @@ fn two_manually_promoted_standbys_elect_a_leader_without_the_former_one() {
         assert!(outcome.acknowledged > 150, "writes resume while a is down: {}", outcome.acknowledged);
     }
 }
+
+/// b is promoted to timeline 2 and loses power before c has any of it, so c takes the same ID.
+#[test]
+fn a_member_with_a_timeline_id_collision_needs_no_operator_with_auto_reinitialize() {
+    let faults = [(49.0, 17.0, Fault::PowerOff(C)), (50.0, 50.0, Fault::PowerOff(A)), (64.0, 36.0, Fault::PowerOff(B))];
+    for seed in 0..4 {
+        let actions = |auto_reinitialize| {
+            let script = Script { auto_reinitialize, ..Script::without_faults(seed, Timeouts::FAST) };
+            run(script, &faults).operator_actions
+        };
+        assert_eq!([false, true].map(actions), [1, 0], "seed {seed}");
+    }
+}

@@ -27,10 +27,12 @@ pub mod rewind;
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use tamada_model::{Cluster, CommonTimeline, Comparison, Lineage, Lsn, ReportedWal, Timeline, TimelineFingerprint};
+use tamada_model::{
+    Cluster, CommonTimeline, Comparison, Divergence, Lineage, Lsn, ReportedWal, Timeline, TimelineFingerprint,
+};
 
 use crate::types::state::Rewind;
-use crate::types::view::View;
+use crate::types::view::{CompareWith, View};
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum DivergenceResult {
@@ -88,6 +90,22 @@ pub fn classify_in_cluster(view: &View<'_>, facts: &Comparison) -> DivergenceRes
             classify(&facts)
         }
         of_member => of_member,
+    }
+}
+
+/// The timeline ID whose second use keeps the data from being rewound, by this cycle's comparison with the leader.
+pub fn collision_beyond_rewind(view: &View<'_>) -> Option<Timeline> {
+    let Divergence::Compared(facts) = view.divergence(CompareWith::Leader)? else { return None };
+    let state = &view.state.divergence;
+    match classify_in_cluster(view, facts) {
+        _ if facts.leader_unready.is_some() => None,
+        DivergenceResult::BeyondRewind(timeline) => passed_recovery_point(facts).is_none().then_some(timeline),
+        // pg_rewind has reported success without an effect, so it is not tried again.
+        DivergenceResult::DivergedWithCollision(timeline) => {
+            (state.rewind == Rewind::Failed && state.retry_at.is_none()).then_some(timeline)
+        }
+        DivergenceResult::Undetermined { .. } => lost_evidence(view, &with_published(view, facts)),
+        DivergenceResult::NotDiverged | DivergenceResult::Diverged => None,
     }
 }
 

@@ -2,7 +2,7 @@
 //! reinitialization.
 
 use tamada_model::{
-    Cluster, Comparison, Control, ControlState, DataDirInfo, Divergence, Job, Member, MemberName, ReadError,
+    Cluster, Comparison, Control, ControlState, DataDirInfo, Divergence, Job, Member, MemberName, OldData, ReadError,
     RemoteMember, Role, StaleHistoryFile, Timeline, TimelineFingerprint, Upstream, UpstreamMember,
 };
 
@@ -372,7 +372,12 @@ fn reinitialize_if_allowed(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
 
 fn reinitialize(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
     let source = upstream::clone_source(view, cluster).filter(|_| !view.has_lock())?;
-    let job = Job::Reinitialize { source, then_follow: upstream::wanted(view, cluster), only_basebackup: false };
+    let job = Job::Reinitialize {
+        source,
+        then_follow: upstream::wanted(view, cluster),
+        only_basebackup: false,
+        old_data: OldData::Remove,
+    };
     Some(Decision::run(job, Reason::DivergedBeyondRewind).update(StateUpdate::Rewind(Rewind::Unchecked)).into())
 }
 

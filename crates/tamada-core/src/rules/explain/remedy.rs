@@ -9,23 +9,38 @@ use crate::types::view::View;
 use super::reinitialize;
 
 pub fn catch_up_remedy(view: &View<'_>) -> String {
+    by_agent(view).unwrap_or_else(|| by_operator(view))
+}
+
+/// For data that only a new clone can replace.
+pub(super) fn clone_remedy(view: &View<'_>) -> String {
+    by_agent(view).unwrap_or_else(|| reinitialize(view))
+}
+
+fn by_agent(view: &View<'_>) -> Option<String> {
     let manual = reinitialize(view);
     let unless = |when: &str| format!("the agent clones this member again {when}; or {manual}");
-    match reclone::plan(view) {
-        Some(Ok(_)) => "the agent is about to clone this member again".into(),
-        Some(Err(Hold::Paused)) => unless("when the cluster is resumed"),
-        Some(Err(Hold::NoHealthyLeader)) => unless("when there is a healthy leader"),
-        Some(Err(Hold::ArchiveMayReturn)) => "if this lasts, the agent clones this member again".into(),
-        Some(Err(Hold::Backoff(delay))) => {
+    let Err(hold) = reclone::plan(view)? else { return Some("the agent is about to clone this member again".into()) };
+    Some(match hold {
+        Hold::SettingOff => return None,
+        Hold::Paused => unless("when the cluster is resumed"),
+        Hold::NoHealthyLeader => unless("when there is a healthy leader"),
+        Hold::RecoveryNotComplete => unless("when the point-in-time recovery has ended"),
+        Hold::UpgradeNotFinalized => unless("when the upgrade is finalized"),
+        Hold::ArchiveMayReturn => "if this lasts, the agent clones this member again".into(),
+        Hold::Backoff(delay) => {
             unless(&format!("{} after the last clone, which did not catch up", rough_duration(delay)))
         }
-        Some(Err(Hold::MayHoldOnlyCopy)) => {
+        Hold::Deferred(why) => {
+            let retry = rough_duration(reclone::SET_ASIDE_RETRY);
+            format!("{why}. The agent tries again every {retry}; or, to discard the data, {manual}")
+        }
+        Hold::MayHoldOnlyCopy => {
             format!(
                 "the data is kept, because the leader is not known to have all its commits; to discard it, {manual}"
             )
         }
-        Some(Err(Hold::SettingOff)) | None => by_operator(view),
-    }
+    })
 }
 
 /// A reinitialization deletes the data, so it is the last resort while something else can be repaired.

@@ -2,9 +2,11 @@
 
 use tamada_model::{Divergence, Job, MemberName, ReadError, Role, Upstream};
 
+use crate::rules::divergence::collision_beyond_rewind;
 use crate::types::decision::{InStandbyCluster, Reason, RewindResumes, Unusable};
 use crate::types::view::{CompareWith, View};
 
+use super::remedy::clone_remedy;
 use super::{Text, catch_up_remedy, reinitialize, standstill, why};
 
 pub(super) fn explain(reason: &Reason, view: &View<'_>) -> Option<Text> {
@@ -22,6 +24,12 @@ pub(super) fn explain(reason: &Reason, view: &View<'_>) -> Option<Text> {
             Unusable::Behind(stuck) => stuck.to_string(),
             Unusable::PartlyRewound => format!("pg_rewind left the data directory inconsistent{}", rewind_error(view)),
             Unusable::NeverConsistent => "the data needs WAL of an abandoned timeline to become consistent".into(),
+            Unusable::TimelineIdCollision(timeline) => format!(
+                "this member and the leader have different timelines with the same ID {timeline}, so the data is set aside"
+            ),
+            Unusable::Retired => {
+                "this member was absent when the cluster changed its major version, so the data is set aside".into()
+            }
         }),
         Reason::DivergenceUnknown { leader, reason } | Reason::NotYetFollowing { leader, reason } => {
             inconclusive_check(leader, reason, view)
@@ -38,7 +46,7 @@ pub(super) fn explain(reason: &Reason, view: &View<'_>) -> Option<Text> {
             "PostgreSQL would mix the two timelines if it followed {leader}, and no rewind is possible; this member has no \
              upstream until it is reinitialized"
         ))
-        .hint(reinitialize(view)),
+        .hint(clone_remedy(view)),
         Reason::PastLeadersRecovery { leader, point } => why(format!(
             "{leader} was recovered to {point}, which is before an earlier promotion, so neither PostgreSQL nor \
              pg_rewind sees the divergence; this member has no upstream until it is reinitialized"
@@ -78,6 +86,7 @@ fn inconclusive_check(leader: &MemberName, reason: &str, view: &View<'_>) -> Tex
         Some(Divergence::ReadError(ReadError::Local(_))) | None => false,
     };
     match standstill::held_replay(view) {
+        _ if collision_beyond_rewind(view).is_some() => text.hint(clone_remedy(view)),
         _ if leader_failed => text.hint("if this lasts, correct the quoted error; the check is retried"),
         Some(Text { cause, hint, lasted }) => Text { cause: format!("{}; {cause}", text.cause), hint, lasted },
         None => text,

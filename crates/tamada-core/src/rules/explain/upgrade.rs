@@ -4,7 +4,8 @@ use crate::types::decision::Reason;
 use crate::types::upgrade::UpgradeStatus as U;
 use crate::types::view::View;
 
-use super::{Text, race, reinitialize, resume, why};
+use super::remedy::clone_remedy;
+use super::{Text, race, resume, why};
 
 pub(super) fn explain(reason: &Reason, view: &View<'_>) -> Option<Text> {
     let Reason::Upgrade(status) = reason else { return None };
@@ -18,7 +19,7 @@ pub(super) fn explain(reason: &Reason, view: &View<'_>) -> Option<Text> {
         U::ClusterPaused => why("the agents neither stop nor start PostgreSQL in pause").hint(resume(view)),
         U::Unrecorded => why("the upgrade may have been committed, so neither the old nor the new data is started")
             .hint("start a member that has the cluster's data; this one then follows its version"),
-        U::Missed => why("this member was absent when the cluster changed its major version").hint(reinitialize(view)),
+        U::Missed => why("this member was absent when the cluster changed its major version").hint(clone_remedy(view)),
         U::Entering(_)
         | U::Reporting
         | U::Stopping

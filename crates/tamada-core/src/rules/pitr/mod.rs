@@ -6,7 +6,7 @@
 
 pub mod requests;
 
-use tamada_model::{CloneSource, Cluster, CompletedPitr, Job, PitrJob, Role, Upstream};
+use tamada_model::{CloneSource, Cluster, CompletedPitr, Job, OldData, PitrJob, Role, Upstream};
 
 use crate::rules::upstream;
 use crate::types::decision::{Decision, Reason, Step};
@@ -49,7 +49,12 @@ pub fn rejoin(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
         Some(completed) if view.state.pitr.failed_standby_restores < MAX_RESTORE_ATTEMPTS => {
             Job::Pitr(Box::new(PitrJob::RestoreStandby { plan: completed.plan.clone(), upstream }))
         }
-        completed => Job::Reinitialize { source, then_follow: upstream, only_basebackup: completed.is_some() },
+        completed => Job::Reinitialize {
+            source,
+            then_follow: upstream,
+            only_basebackup: completed.is_some(),
+            old_data: OldData::Remove,
+        },
     };
     Some(Decision::run(job, reason).update(StateUpdate::Rewind(Rewind::Unchecked)).into())
 }

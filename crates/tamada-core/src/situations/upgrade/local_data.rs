@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use tamada_model::{
-    CloneSource, Cluster, Job, Member, Role, State, Upgrade, UpgradeJob, UpgradePhase, UpgradeStage, Upstream,
+    CloneSource, Cluster, Job, Member, OldData, Role, State, Upgrade, UpgradeJob, UpgradePhase, UpgradeStage, Upstream,
     UpstreamMember,
 };
 
-use crate::rules::{upgrade, upstream};
+use crate::rules::{reclone, upgrade, upstream};
 use crate::types::decision::{Housekeeping, Step, Verdict};
 use crate::types::upgrade::UpgradeStatus;
 use crate::types::view::View;
@@ -64,15 +64,23 @@ pub fn keep_stopped(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
         return Some(step);
     }
     // The upgrade's directories go first, because they share the tablespaces with the clone.
-    let may_clone =
-        status == UpgradeStatus::WaitingToClone && view.postgres().upgrade.is_none() && !view.settings.pause;
+    let is_clean = view.postgres().upgrade.is_none();
+    if let Some(step) = reclone::step(view).filter(|_| status == UpgradeStatus::Missed && is_clean) {
+        return Some(step);
+    }
+    let may_clone = status == UpgradeStatus::WaitingToClone && is_clean && !view.settings.pause;
     let Some(leader) = primary(view, cluster).filter(|_| may_clone && !clones_last(view, cluster, upgrade)) else {
         let demoted = (view.role().is_primary() && !view.is_running()).then_some(Housekeeping::SetRole(Role::Demoted));
         return Some(decision(Verdict::Stay, status).with_tasks(demoted).into());
     };
     let source = CloneSource::Member { member: leader.clone(), is_leader: true };
     let status = UpgradeStatus::Running(format!("a clone from {}", leader.name));
-    let job = Job::Reinitialize { source, then_follow: Upstream::Member(leader), only_basebackup: true };
+    let job = Job::Reinitialize {
+        source,
+        then_follow: Upstream::Member(leader),
+        only_basebackup: true,
+        old_data: OldData::Remove,
+    };
     Some(decision(Verdict::Run(job), status).into())
 }
 

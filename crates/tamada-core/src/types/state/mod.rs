@@ -266,6 +266,8 @@ pub struct RecloneState {
     pub stuck_since: Option<Mono>,
     /// The automatic clones since this standby last caught up with a leader.
     pub backoff: Option<CopyBackoff>,
+    /// When and why the last attempt to set the data aside was deferred.
+    pub deferred: Option<(Mono, String)>,
 }
 
 /// Changes of synchronous replication that are in flight, and what the primary has verified.

@@ -1,4 +1,4 @@
-//! Cloning another server. The existing data is removed first, whether or not the clone succeeds.
+//! Cloning another server. The existing data is removed or set aside first, whether or not the clone succeeds.
 
 use std::time::Duration;
 
@@ -34,6 +34,13 @@ impl PgModel {
             return Progress::Next;
         }
         self.postpone(host, "not reinitialized, and nothing removed: the source accepts no connections")
+    }
+
+    pub(super) fn check_room(&mut self, host: Host) -> Progress {
+        if !self.node(host).faults.disk_full {
+            return Progress::Next;
+        }
+        self.postpone(host, "not reinitialized, and nothing removed: the disk has no room beside the old data")
     }
 
     pub(super) fn begin_copying(

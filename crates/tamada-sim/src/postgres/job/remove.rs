@@ -20,7 +20,7 @@ impl PgModel {
         self.set_role(host, Role::Uninitialized);
         match by {
             RemovedBy::AbandonBootstrap => self.node_mut(host).supervisor.bootstrapping = false,
-            RemovedBy::Clone | RemovedBy::Reinitialize | RemovedBy::Manual => {}
+            RemovedBy::Clone | RemovedBy::Reinitialize | RemovedBy::SetAside | RemovedBy::Manual => {}
         }
         Progress::Next
     }

@@ -1,5 +1,7 @@
 //! Under random actions the model stays consistent, and all its jobs end.
 
+use tamada_model::OldData;
+
 use super::*;
 use crate::postgres::SyncNames;
 
@@ -61,8 +63,12 @@ fn start_random_job(fixture: &mut Fixture, host: Host, rng: &mut Rng) {
 }
 
 fn random_standby_job(primary: Host, running: bool, rng: &mut Rng) -> Job {
-    let reinitialize =
-        Job::Reinitialize { source: source(primary), then_follow: member(primary), only_basebackup: false };
+    let reinitialize = Job::Reinitialize {
+        source: source(primary),
+        then_follow: member(primary),
+        only_basebackup: false,
+        old_data: OldData::Remove,
+    };
     let jobs = [
         start_as_standby_of(primary),
         start_as_standby_of(primary),

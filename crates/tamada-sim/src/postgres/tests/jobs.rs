@@ -1,7 +1,7 @@
 //! How the agent's jobs end, and what they leave behind when they are interrupted.
 
 use super::*;
-use tamada_model::{DataDir, State};
+use tamada_model::{DataDir, OldData, State};
 
 #[test]
 fn each_bootstrap_creates_a_new_cluster() {
@@ -63,7 +63,12 @@ fn reinitialize_keeps_the_data_while_the_source_is_unreachable() {
     let mut fixture = Fixture::cluster(5);
     let had = fixture.point(C);
     fixture.isolate(C);
-    let job = Job::Reinitialize { source: source(A), then_follow: member(A), only_basebackup: false };
+    let job = Job::Reinitialize {
+        source: source(A),
+        then_follow: member(A),
+        only_basebackup: false,
+        old_data: OldData::Remove,
+    };
     assert!(matches!(fixture.run_job(C, job), JobEnd::Deferred(_)));
     assert!(fixture.pg.is_running(C) && fixture.pg.data(C) == Some(had));
 }
@@ -71,7 +76,12 @@ fn reinitialize_keeps_the_data_while_the_source_is_unreachable() {
 #[test]
 fn a_copy_waits_for_a_disk_that_hangs() {
     let mut fixture = Fixture::cluster(14);
-    let job = Job::Reinitialize { source: source(A), then_follow: member(A), only_basebackup: false };
+    let job = Job::Reinitialize {
+        source: source(A),
+        then_follow: member(A),
+        only_basebackup: false,
+        old_data: OldData::Remove,
+    };
     let job = fixture.begin(C, job);
     fixture.advance(1);
     fixture.pg.hang(C, fixture.now + Duration::from_secs(120));
@@ -84,7 +94,12 @@ fn a_copy_waits_for_a_disk_that_hangs() {
 #[test]
 fn agent_crash_during_a_clone_leaves_an_empty_directory() {
     let mut fixture = Fixture::cluster(6);
-    let job = Job::Reinitialize { source: source(A), then_follow: member(A), only_basebackup: false };
+    let job = Job::Reinitialize {
+        source: source(A),
+        then_follow: member(A),
+        only_basebackup: false,
+        old_data: OldData::Remove,
+    };
     fixture.begin(C, job);
     fixture.advance(2);
     fixture.pg.agent_dies(C, fixture.now);
