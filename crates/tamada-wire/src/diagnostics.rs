@@ -138,8 +138,19 @@ pub struct Host {
     /// Debian's clusters, such as `15/main`, whose removal would delete this member's data or configuration.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub debian_clusters: Vec<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub set_aside: Vec<SetAside>,
     #[serde(with = "or_error")]
     pub archive_backlog: Result<ArchiveBacklog, String>,
+}
+
+/// Data that `auto_reinitialize` has replaced, and kept.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct SetAside {
+    pub data_dir: String,
+    /// The major version of PostgreSQL; `None` while the files are being moved.
+    pub version: Option<String>,
+    pub tablespaces: Vec<String>,
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]

@@ -138,6 +138,7 @@ codes! {
     SlotNotHeld = "slot-not-held",
     SlotGap = "slot-gap",
     DiskSpaceLow = "disk-space-low",
+    DataSetAside = "data-set-aside",
     DebianCluster = "debian-cluster",
     CertificateExpiring = "certificate-expiring",
     CertificateUnreadable = "certificate-unreadable",

@@ -13,7 +13,7 @@ use tamada_config::{CheckedConfig, Layers};
 use tamada_model::{PostgresConfig, Wall, WatchdogConfig, WatchdogMode};
 use tamada_net::tls::expiry_times;
 use tamada_postgres::DiskSpace;
-use tamada_wire::diagnostics::{ArchiveBacklog, Certificate, Host, Space, Volume, Watchdog};
+use tamada_wire::diagnostics::{ArchiveBacklog, Certificate, Host, SetAside, Space, Volume, Watchdog};
 use tokio::sync::Mutex;
 
 use super::DebianClusters;
@@ -45,6 +45,7 @@ impl Inspector {
                     methods_without_program: methods_without_program(&config.postgres),
                     has_waldump: Some(tamada_postgres::has_waldump(&config.postgres)),
                     debian_clusters: debian_clusters(&config.postgres),
+                    set_aside: set_aside(&config.postgres.data_dir),
                     archive_backlog: archive_backlog(&config.postgres.data_dir).map_err(|error| error.to_string()),
                 }
             });
@@ -76,6 +77,16 @@ fn volumes(config: &CheckedConfig) -> Vec<Volume> {
         volumes.push(Volume { path: path.display().to_string(), space });
     }
     volumes
+}
+
+fn set_aside(data_dir: &Path) -> Vec<SetAside> {
+    let text = |path: &PathBuf| path.display().to_string();
+    let describe = |kept: tamada_postgres::SetAside| SetAside {
+        data_dir: text(&kept.data_dir),
+        version: kept.major.map(|major| major.to_string()),
+        tablespaces: kept.tablespaces.iter().map(text).collect(),
+    };
+    tamada_postgres::data_set_aside(data_dir).into_iter().map(describe).collect()
 }
 
 pub fn certificates(config: &CheckedConfig, postgres_files: Vec<(String, PathBuf)>) -> Vec<Certificate> {

@@ -134,6 +134,32 @@ fn diverged_data_is_kept_while_a_rewind_is_refused_and_replaced_once_one_has_rui
     assert!(!cluster.data_dir(A).with_extension("rewind-underway").exists());
 }
 
+/// a restarts onto timeline 2, commits and fails. b knows nothing of that timeline, and takes the same ID.
+#[test]
+fn a_member_with_a_timeline_id_collision_sets_its_data_aside_and_returns() {
+    let mut cluster = TestCluster::with_short_ttl(DcsKind::Etcd, 2);
+    cluster.start(A);
+    cluster.wait_for_cluster(0);
+    cluster.configure(A, &json!({"maximum_lag_on_failover": 1 << 30, "auto_reinitialize": true}));
+    cluster.start(B);
+    cluster.wait_for_cluster(1);
+    [B, A].into_iter().for_each(|member| _ = cluster.stop(member));
+    cluster.start(A);
+    wait("a takes writes", || cluster.sql(A, "create table if not exists only_here ()").ok());
+    let table = cluster.sql(A, "select pg_relation_filepath('only_here')").unwrap();
+    cluster.kill_host(A);
+    cluster.start(B);
+    wait("b leads", || cluster.sql(B, "create table if not exists late ()").ok());
+
+    cluster.start(A);
+    wait("a has caught up", || cluster.sql(A, "select from late").ok());
+    assert_eq!(cluster.wait_for_cluster(1), B);
+    let kept = cluster.data_dir(A).with_added_extension("set-aside.1");
+    assert!(kept.join(table).exists() && kept.join("pg_wal/00000002.history").exists());
+    let is_reported = || cluster.ctl(B, &["doctor"]).0.contains(kept.to_str().unwrap());
+    wait("doctor names the directory", || is_reported().then_some(()));
+}
+
 /// a restarts onto timeline 2 and fails. Only its history file has reached b and c.
 #[test]
 fn all_members_follow_a_standby_that_had_only_the_history_file_of_a_timeline() {

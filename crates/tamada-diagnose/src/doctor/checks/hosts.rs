@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tamada_model::{GuardStatus, WalBytes, Wall, rough_duration};
 use tamada_net::Cause;
-use tamada_wire::diagnostics::{Certificate, Space};
+use tamada_wire::diagnostics::{Certificate, SetAside, Space};
 use tamada_wire::time::ZonedTime;
 
 use super::{Input, elapsed, host};
@@ -85,6 +85,7 @@ pub fn disks(input: &Input<'_>, findings: &mut Findings) -> String {
             let hint = format!("on the host of {name}, run sudo tamada init migrate; PostgreSQL keeps running");
             findings.add(Status::Critical, Code::DebianCluster, message).on(name).hint(hint);
         }
+        host.set_aside.iter().for_each(|kept| set_aside(name, kept, findings));
         for volume in &host.volumes {
             let space = match &volume.space {
                 Ok(space) => space,
@@ -106,6 +107,20 @@ pub fn disks(input: &Input<'_>, findings: &mut Findings) -> String {
         }
     }
     format!("the fullest file system is {fullest}% full")
+}
+
+fn set_aside(name: &str, kept: &SetAside, findings: &mut Findings) {
+    let version = kept.version.as_ref().map(|version| format!(" (PostgreSQL {version})")).unwrap_or_default();
+    let message = format!(
+        "{name} was cloned again, and its old data{version} is in {}; it may hold commits that the cluster lacks",
+        kept.data_dir
+    );
+    let directories: Vec<&str> = kept.tablespaces.iter().chain([&kept.data_dir]).map(String::as_str).collect();
+    let hint = format!(
+        "to read it, see docs/operate/stalls.md#data-that-is-set-aside; when you no longer need it, remove {} on that host",
+        directories.join(" and ")
+    );
+    findings.add(Status::Note, Code::DataSetAside, message).on(name).hint(hint);
 }
 
 pub fn expiry(file: &Path, at: Wall) -> String {

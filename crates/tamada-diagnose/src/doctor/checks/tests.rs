@@ -63,6 +63,7 @@ fn member(name: &str) -> MemberFacts {
             methods_without_program: Vec::new(),
             has_waldump: Some(true),
             debian_clusters: Vec::new(),
+            set_aside: Vec::new(),
             archive_backlog: Ok(ArchiveBacklog { files: 0, oldest_at: None }),
         }),
         routing: None,
@@ -461,6 +462,15 @@ fn delay_is_not_taken_for_clock_skew() {
     let late = case.diagnosed(2);
     (late.facts.received_at, late.facts.sent_at) = (at(-4), at(-4));
     assert!(case.message("clocks").ends_with("is at least 4.0 s ahead of that of c"));
+}
+
+#[test]
+fn data_that_is_set_aside_is_named_with_its_tablespaces() {
+    let mut case = Case::healthy();
+    let (data_dir, tablespaces) = ("/data.set-aside.1".to_owned(), vec!["/ssd.set-aside.1".to_owned()]);
+    case.host(1).set_aside.push(tamada_wire::diagnostics::SetAside { data_dir, version: None, tablespaces });
+    assert_eq!(case.findings(), ["note data-set-aside"]);
+    assert!(case.hint(Code::DataSetAside).contains("remove /ssd.set-aside.1 and /data.set-aside.1"));
 }
 
 #[test]

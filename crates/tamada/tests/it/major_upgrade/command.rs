@@ -131,6 +131,26 @@ fn a_standby_that_cannot_link_is_cloned_and_an_absent_one_keeps_its_data() {
     });
 }
 
+#[test]
+#[ignore = "make test-all"]
+fn an_absent_member_sets_its_data_aside_and_returns_once_the_upgrade_is_finalized() {
+    with_a_past(|mut hosts, primary| {
+        let [_, absent] = standbys(primary);
+        hosts.cluster.stop(absent);
+        leader(&hosts, primary, 1);
+        hosts.succeeds(primary, &format!("{UPGRADE} --without-backup"));
+        hosts.start(absent);
+        wait("it waits", || hosts.cluster.log(absent).find("again when the upgrade is finalized"));
+        let data_dir = hosts.cluster.data_dir(absent);
+        let version = |directory: &std::path::Path| std::fs::read_to_string(directory.join("PG_VERSION")).unwrap();
+        assert_eq!(version(&data_dir), "15\n");
+
+        hosts.succeeds(primary, "tamadactl upgrade --finalize --force");
+        wait_for_rows(&hosts, absent, 18, 1000);
+        assert_eq!(version(&data_dir.with_added_extension("set-aside.1")), "15\n");
+    });
+}
+
 /// `interrupt` starts a rollback, and kills the reserve. The cluster must end on the new version with all rows.
 fn lose_the_reserve(interrupt: fn(&mut Hosts, usize, usize)) {
     with_a_past(|mut hosts, primary| {
