@@ -94,6 +94,11 @@ impl Cluster {
         self.roster.as_ref()?.value.removed.get(name)
     }
 
+    /// Whether the member was removed, and still runs. Patroni and older releases do not know that, and stay members.
+    pub fn is_leaving(&self, name: &MemberName) -> bool {
+        self.removal(name).is_some() && self.member(name).is_some_and(|member| member.agent.is_some())
+    }
+
     /// Whether the slot was a removed member's. Several names can have one slot name.
     pub fn is_removed_slot(&self, slot: &str) -> bool {
         let uses = |name: &MemberName| name.slot_name() == slot;

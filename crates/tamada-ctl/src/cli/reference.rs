@@ -34,6 +34,7 @@ fn heading(ongoing: Ongoing) -> &'static str {
         Ongoing::UpgradeFinishing => "an upgrade gathers statistics",
         Ongoing::Reserve => "an upgrade keeps a reserve",
         Ongoing::Unfinalized => "an upgrade waits to be finalized",
+        Ongoing::Leaving => "a removed member has not stopped yet",
     }
 }
 

@@ -42,6 +42,8 @@ pub enum Ongoing {
     Reserve,
     /// A completed upgrade keeps the old data directories.
     Unfinalized,
+    /// A removal is recorded, and the agents have yet to stop that member.
+    Leaving,
 }
 
 impl Action {
@@ -67,21 +69,21 @@ impl Action {
         const Y: bool = true;
         const N: bool = false;
         #[rustfmt::skip]
-        let [recovery, check, preparing, stopped, finishing, reserve, unfinalized] = match self {
-            //                       rec chk pre sto fin res unf
-            Self::Switchover     => [N,  Y,  N,  N,  Y,  Y,  Y],
-            Self::Restart        => [N,  Y,  N,  N,  Y,  Y,  Y],
-            Self::Reinit         => [N,  Y,  N,  N,  Y,  Y,  Y],
-            Self::Backup         => [N,  Y,  Y,  N,  Y,  Y,  Y],
-            Self::RotatePassword => [N,  Y,  Y,  N,  Y,  Y,  Y],
-            Self::EditHba        => [Y,  Y,  Y,  Y,  Y,  Y,  Y],
-            Self::RollingRestart => [N,  N,  N,  N,  Y,  N,  Y],
-            Self::BackupsSetup   => [N,  N,  N,  N,  Y,  N,  Y],
-            Self::BackupsStanza  => [N,  N,  N,  N,  Y,  Y,  Y],
-            Self::RemoveMember   => [N,  N,  N,  N,  Y,  N,  Y],
-            Self::RemoveWitness  => [Y,  Y,  Y,  Y,  Y,  Y,  Y],
-            Self::Pitr           => [Y,  N,  N,  N,  N,  N,  Y],
-            Self::Upgrade        => [N,  N,  N,  N,  N,  N,  N],
+        let [recovery, check, preparing, stopped, finishing, reserve, unfinalized, leaving] = match self {
+            //                       rec chk pre sto fin res unf lea
+            Self::Switchover     => [N,  Y,  N,  N,  Y,  Y,  Y,  Y],
+            Self::Restart        => [N,  Y,  N,  N,  Y,  Y,  Y,  Y],
+            Self::Reinit         => [N,  Y,  N,  N,  Y,  Y,  Y,  Y],
+            Self::Backup         => [N,  Y,  Y,  N,  Y,  Y,  Y,  Y],
+            Self::RotatePassword => [N,  Y,  Y,  N,  Y,  Y,  Y,  Y],
+            Self::EditHba        => [Y,  Y,  Y,  Y,  Y,  Y,  Y,  Y],
+            Self::RollingRestart => [N,  N,  N,  N,  Y,  N,  Y,  Y],
+            Self::BackupsSetup   => [N,  N,  N,  N,  Y,  N,  Y,  Y],
+            Self::BackupsStanza  => [N,  N,  N,  N,  Y,  Y,  Y,  Y],
+            Self::RemoveMember   => [N,  N,  N,  N,  Y,  N,  Y,  Y],
+            Self::RemoveWitness  => [Y,  Y,  Y,  Y,  Y,  Y,  Y,  Y],
+            Self::Pitr           => [Y,  N,  N,  N,  N,  N,  Y,  Y],
+            Self::Upgrade        => [N,  N,  N,  N,  N,  N,  N,  N],
         };
         match ongoing {
             Ongoing::Recovery => recovery,
@@ -91,6 +93,7 @@ impl Action {
             Ongoing::UpgradeFinishing => finishing,
             Ongoing::Reserve => reserve,
             Ongoing::Unfinalized => unfinalized,
+            Ongoing::Leaving => leaving,
         }
     }
 
@@ -115,7 +118,7 @@ impl Action {
 }
 
 impl Ongoing {
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::Recovery,
         Self::UpgradeCheck,
         Self::UpgradePreparing,
@@ -123,6 +126,7 @@ impl Ongoing {
         Self::UpgradeFinishing,
         Self::Reserve,
         Self::Unfinalized,
+        Self::Leaving,
     ];
 
     pub fn text(self) -> &'static str {
@@ -132,6 +136,7 @@ impl Ongoing {
             Self::UpgradePreparing | Self::UpgradeStopped | Self::UpgradeFinishing => "a major upgrade is in progress",
             Self::Reserve => "a major upgrade still keeps a reserve",
             Self::Unfinalized => "a major upgrade is not finalized",
+            Self::Leaving => "a removed member still runs",
         }
     }
 }
@@ -174,6 +179,7 @@ impl Cluster {
             Ongoing::UpgradeFinishing => phase == Some(UpgradePhase::Finishing),
             Ongoing::Reserve => self.upgrade_reserve().is_some(),
             Ongoing::Unfinalized => phase == Some(UpgradePhase::Completed),
+            Ongoing::Leaving => self.members.keys().any(|name| self.is_leaving(name)),
         }
     }
 
@@ -189,6 +195,7 @@ impl Cluster {
             }
             Ongoing::Reserve => "end it with upgrade --finalize or upgrade --rollback",
             Ongoing::Unfinalized => "end it with upgrade --finalize",
+            Ongoing::Leaving => "repeat member remove, which shows what the removal waits for",
         };
         Blocker { ongoing, cause: ongoing.text().to_owned(), remedy: remedy.to_owned() }
     }

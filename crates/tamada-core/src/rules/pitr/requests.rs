@@ -14,6 +14,7 @@ pub enum PitrRefusal {
     Upgrade,
     UnknownMember(MemberName),
     NoFailover(MemberName),
+    Leaving(MemberName),
     Unsupported(MemberName),
     NoBackupSection(MemberName),
     /// The current recovery is in a phase that does not allow the request.
@@ -44,6 +45,7 @@ impl fmt::Display for PitrRefusal {
             Self::NoFailover(member) => {
                 write!(f, "{member} is tagged nofailover and may not become the primary; choose another member")
             }
+            Self::Leaving(member) => write!(f, "{member} is being removed from the cluster; choose another member"),
             Self::Unsupported(member) => write!(
                 f,
                 "{member} cannot take part: it runs Patroni, or an older Tamada without a backup section; upgrade and \
@@ -111,6 +113,9 @@ fn start(request: &PitrStart, cluster: &Cluster, settings: &Settings) -> Result<
     let member = cluster.member(&request.member).ok_or_else(|| PitrRefusal::UnknownMember(request.member.clone()))?;
     if member.tags.nofailover() {
         return Err(PitrRefusal::NoFailover(request.member.clone()));
+    }
+    if cluster.is_leaving(&request.member) && cluster.members.len() > 1 {
+        return Err(PitrRefusal::Leaving(request.member.clone()));
     }
     if let Some((name, member)) = cluster.members.iter().find(|(_, member)| !member.supports_pitr) {
         let refusal = if member.agent.is_some() { PitrRefusal::NoBackupSection } else { PitrRefusal::Unsupported };

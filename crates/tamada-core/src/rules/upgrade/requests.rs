@@ -4,8 +4,8 @@
 use std::fmt;
 
 use tamada_model::{
-    Action, Cluster, Member, MemberName, Ongoing, PgMajor, ReserveChoice, Role, Settings, Upgrade, UpgradePhase,
-    UpgradePlan, UpgradeReport, UpgradeRequest, UpgradeStart, Wall,
+    Action, Blocker, Cluster, Member, MemberName, Ongoing, PgMajor, ReserveChoice, Role, Settings, Upgrade,
+    UpgradePhase, UpgradePlan, UpgradeReport, UpgradeRequest, UpgradeStart, Wall,
 };
 
 use crate::rules::synchronous;
@@ -19,6 +19,7 @@ pub enum UpgradeRefusal {
     Paused,
     StandbyCluster,
     Recovery,
+    Blocked(Blocker),
     LeaderChange,
     Unsupported(MemberName),
     NotThePrimary(MemberName),
@@ -50,6 +51,7 @@ impl fmt::Display for UpgradeRefusal {
                 f.write_str("this is a standby cluster; upgrade its source, and then create this cluster again")
             }
             Self::Recovery => f.write_str("a point-in-time recovery is in progress; finish or abort it first"),
+            Self::Blocked(blocker) => blocker.fmt(f),
             Self::LeaderChange => {
                 f.write_str("a switchover or failover is requested; wait for it, or cancel it with the flush command")
             }
@@ -155,9 +157,10 @@ fn start(request: &UpgradeStart, cluster: &Cluster, settings: &Settings, now: Wa
     let UpgradeStart { member: ref leader, from, to, mut options, .. } = *request;
     let last = cluster.upgrade.as_ref().map(|key| &key.value);
     if let Some(blocker) = cluster.blocker(Action::Upgrade) {
-        return Err(match last.filter(|_| blocker.ongoing != Ongoing::Recovery) {
+        return Err(match last.filter(|last| last.phase.is_active() || last.phase == UpgradePhase::Completed) {
             Some(last) => UpgradeRefusal::WrongPhase(last.phase),
-            None => UpgradeRefusal::Recovery,
+            None if blocker.ongoing == Ongoing::Recovery => UpgradeRefusal::Recovery,
+            None => UpgradeRefusal::Blocked(blocker),
         });
     }
     if to <= from {
