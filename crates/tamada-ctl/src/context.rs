@@ -52,6 +52,7 @@ pub struct Context {
     pub if_interrupted: Option<Failure>,
     /// The hint for a cluster name that the DCS does not know. A command whose error says the same clears it.
     pub unknown_cluster_hint: Option<String>,
+    pub claim: Option<crate::claim::Held>,
     setup: Setup,
     child_has_terminal: ChildHasTerminal,
     client: Option<Client>,
@@ -75,6 +76,7 @@ impl Context {
             env,
             if_interrupted: None,
             unknown_cluster_hint: None,
+            claim: None,
             setup,
             child_has_terminal,
             client: None,
@@ -201,6 +203,9 @@ impl Context {
     ) -> Result<(NamedCluster, bool), Failure> {
         let dcs = self.dcs(scope, group)?;
         let (cluster, warned) = self.read_with_retries(&*dcs, limit).await?;
+        if let Some(held) = &self.claim {
+            held.confirm(&dcs, &cluster).await?;
+        }
         self.prepare_client(&cluster)?;
         self.check_cluster_name(scope, &cluster);
         Ok((NamedCluster { scope: scope.to_owned(), group, cluster }, warned))

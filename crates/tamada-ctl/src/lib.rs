@@ -1,8 +1,9 @@
 //! The command-line tool: `tamadactl`, `tamada ctl`, or `patronictl` through a symbolic link.
 //!
 //! It reads cluster state directly from the DCS and acts through the members' REST APIs. It writes to the DCS only for
-//! `edit-config`, `remove`, and when no member responds. Members validate every request themselves.
+//! `edit-config`, `remove`, its claim, and when no member responds. Members validate every request themselves.
 
+mod claim;
 mod cli;
 mod clock;
 mod commands;
@@ -91,6 +92,10 @@ async fn execute(words: &[String], prog: &str, env: Env, mut console: Console) -
         other => other,
     });
     let code = finish(&mut ctx.console, outcome);
+    tokio::select! {
+        () = claim::release(&mut ctx) => {}
+        () = interrupted(&child_has_terminal) => {}
+    }
     ctx.print_dcs_advice();
     code
 }

@@ -205,6 +205,7 @@ pub const CHECKS: &[Check] = checks! {
         config_is_compared_and_swapped
         failover_is_compared_and_swapped_and_cleared
         failover_is_created_once
+        one_of_two_commands_gets_the_claim
         sync_is_compared_swapped_and_deleted
         rewriting_a_value_changes_its_version
         writing_a_key_leaves_other_versions_alone [has_versions_per_key]

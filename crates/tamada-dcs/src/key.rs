@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tamada_model::{Cluster, Document, Versioned};
 use tamada_wire::backup_tasks::BackupTasks;
-use tamada_wire::keys::roster_json;
+use tamada_wire::keys::{claims_json, roster_json};
 
 use crate::{AuxiliaryKey, BoxFuture, Dcs, DcsError, WriteResult};
 
@@ -80,6 +80,23 @@ impl ClusterKey for Operation {
         timeout: Duration,
     ) -> BoxFuture<'d, WriteResult> {
         dcs.set_operation(&value, value.version_in(read), timeout)
+    }
+}
+
+/// `/claim`.
+pub struct Claims;
+
+impl ClusterKey for Claims {
+    type Value = tamada_model::Claims;
+
+    fn write<'d>(
+        dcs: &'d dyn Dcs,
+        read: &Cluster,
+        value: Self::Value,
+        timeout: Duration,
+    ) -> BoxFuture<'d, WriteResult> {
+        let version = read.claims.as_ref().map(|key| &key.version);
+        dcs.set_auxiliary(AuxiliaryKey::Claim, claims_json(value), version, timeout)
     }
 }
 

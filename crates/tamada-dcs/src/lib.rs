@@ -3,6 +3,7 @@
 //! This crate depends on no backend. It knows nothing about PostgreSQL or about which member should be the leader.
 
 pub mod backend;
+pub mod claim;
 #[cfg(feature = "conformance")]
 pub mod conformance;
 pub mod key;

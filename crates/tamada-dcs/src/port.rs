@@ -141,6 +141,7 @@ pub enum AuxiliaryKey {
     Roster,
     Secrets,
     Backups,
+    Claim,
 }
 
 impl AuxiliaryKey {
@@ -151,6 +152,7 @@ impl AuxiliaryKey {
             AuxiliaryKey::Roster => tamada_wire::keys::ROSTER,
             AuxiliaryKey::Secrets => tamada_wire::keys::SECRETS,
             AuxiliaryKey::Backups => tamada_wire::keys::BACKUPS,
+            AuxiliaryKey::Claim => tamada_wire::keys::CLAIM,
         }
     }
 }

@@ -55,6 +55,8 @@ pub struct Cluster {
     pub pitr: Option<Versioned<Pitr>>,
     /// The latest major upgrade.
     pub upgrade: Option<Versioned<crate::Upgrade>>,
+    /// See [`Self::claim`].
+    pub claims: Option<Versioned<crate::Claims>>,
     /// See [`Self::duplicate_names`].
     pub duplicates: Vec<Duplicate>,
     /// See [`Self::member_hosts`] and [`Self::lost_members`].

@@ -6,6 +6,7 @@ pub mod backup;
 pub mod bin_dir;
 pub mod candidate;
 pub mod citus;
+pub mod claim;
 pub mod cluster;
 pub mod controlled;
 pub mod dcs_settings;
@@ -46,6 +47,7 @@ pub mod write;
 
 pub use backup::*;
 pub use candidate::*;
+pub use claim::*;
 pub use cluster::*;
 pub use dcs_settings::*;
 pub use diagnosis::*;

@@ -7,6 +7,7 @@
 
 pub mod backups;
 pub mod citus;
+pub mod claim;
 pub mod dcs;
 pub mod dcs_requests;
 pub mod diagnostics;

@@ -3,6 +3,7 @@
 //! Values may come from Patroni, from older versions or from manual edits, and none may stop the agent. A parser
 //! therefore treats a malformed value as absent or empty, and ignores unknown fields.
 
+mod claim;
 mod duplicates;
 mod member;
 mod pitr;
@@ -17,6 +18,7 @@ use std::sync::Arc;
 
 use tamada_model::{Cluster, Document, Initialize, KeyVersion, MemberName, Operation, SystemId, Versioned};
 
+pub use claim::{claims_json, parse_claims};
 pub use duplicates::{duplicates_json, parse_duplicates};
 pub(crate) use member::{discarded_object, reasons_object};
 pub use member::{member_json, parse_member, parse_reasons, scheduled_restart_object};
@@ -42,6 +44,7 @@ pub const FAILOVER: &str = "failover";
 pub const SYNC: &str = "sync";
 pub const HISTORY: &str = "history";
 pub const FAILSAFE: &str = "failsafe";
+pub const CLAIM: &str = "claim";
 pub const PITR: &str = "pitr";
 pub const UPGRADE: &str = "upgrade";
 pub const DUPLICATES: &str = "duplicates";
@@ -50,8 +53,9 @@ pub const ROSTER: &str = "roster";
 pub const SECRETS: &str = "secrets";
 pub const BACKUPS: &str = "backups";
 
-/// What a read of the cluster returns besides the members' keys. A DCS without a read by prefix fetches these.
-pub const CLUSTER_KEYS: [&str; 16] = [
+/// What a read of the cluster returns besides the members' keys. A DCS without a read by prefix fetches these, in
+/// this order: a claim is taken at the version that was read, so the keys that it protects must not be older.
+pub const CLUSTER_KEYS: [&str; 17] = [
     LEADER,
     INITIALIZE,
     CONFIG,
@@ -61,6 +65,7 @@ pub const CLUSTER_KEYS: [&str; 16] = [
     SYNC,
     HISTORY,
     FAILSAFE,
+    CLAIM,
     PITR,
     UPGRADE,
     DUPLICATES,
@@ -115,6 +120,7 @@ pub fn parse_cluster<'a>(entries: impl IntoIterator<Item = Entry<'a>>) -> Cluste
             SYNC => cluster.sync = Some(entry.versioned(parse_sync(entry.value))),
             HISTORY => cluster.history = parse_history(entry.value).map(|history| entry.versioned(history)),
             FAILSAFE => cluster.failsafe = parse_failsafe(entry.value),
+            CLAIM => cluster.claims = Some(entry.versioned(parse_claims(entry.value))),
             PITR => cluster.pitr = parse_pitr(entry.value).map(|pitr| entry.versioned(pitr)),
             UPGRADE => cluster.upgrade = parse_upgrade(entry.value).map(|upgrade| entry.versioned(upgrade)),
             DUPLICATES => cluster.duplicates = parse_duplicates(entry.value),

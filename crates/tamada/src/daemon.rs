@@ -34,7 +34,9 @@ use tamada_services::router::MemberRouter;
 use tamada_services::router_reads::RouterReads;
 use tamada_services::silence::WatchedHosts;
 use tamada_services::vip::{self, Vips};
-use tamada_services::{Context, backups, citus, manifest_source, pgbouncer, probe, roster, secrets, slots, staleness};
+use tamada_services::{
+    Context, backups, citus, claim, manifest_source, pgbouncer, probe, roster, secrets, slots, staleness,
+};
 use tokio::sync::{mpsc, watch};
 
 use crate::agent_handle::{ChannelHandle, PendingRequest};
@@ -176,6 +178,7 @@ fn assemble(
     backups::start(&context, executor.claim.agent());
     let restores = backups::restore::start(&executor.postgres, configuration.layers());
     roster::start(&context);
+    claim::start(&context);
     let (events, requests) = (event_inbox, request_inbox);
     let driver = Driver { agent, executor, events, requests, restores, configuration, restapi, log };
     Ok((driver, dcs.embedded))

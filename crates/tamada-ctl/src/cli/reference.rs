@@ -35,6 +35,7 @@ fn heading(ongoing: Ongoing) -> &'static str {
         Ongoing::Reserve => "an upgrade keeps a reserve",
         Ongoing::Unfinalized => "an upgrade waits to be finalized",
         Ongoing::Leaving => "a removed member has not stopped yet",
+        Ongoing::Claimed => "a command holds the [claim](#the-claim)",
     }
 }
 

@@ -133,6 +133,8 @@ async fn follow(
     task: Task,
     last: Option<Outcome>,
 ) -> Result<Outcome, Failure> {
+    // A backup can take hours, in which a recovery must be possible.
+    crate::claim::release(ctx).await;
     let (noun, command) = (task.noun(), format!("{} {}", ctx.prog, text::command(task, &named.scope)));
     let hint = format!("Hint: follow it with: {command}; or end it with: {command} --cancel");
     ctx.if_interrupted = Some(Failure::Command(format!("Interrupted, but the agents go on with the {noun}\n{hint}")));

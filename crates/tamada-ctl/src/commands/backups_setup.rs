@@ -20,7 +20,7 @@ use crate::context::{Context, Request};
 use crate::failure::Failure;
 use crate::follower::{Follower, LastLine, Poll};
 use crate::members::NamedCluster;
-use crate::{secrets, selection};
+use crate::{claim, secrets, selection};
 
 /// A member gives pgBackRest up to a minute.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(70);
@@ -45,6 +45,8 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     if given.is_none() && args.flag(S3_KEY) && has_only_keys_to_change(&named) {
         return renew_keys(ctx, args, &named).await;
     }
+    let action = Action::BackupsSetup;
+    claim::check(ctx, &named, action.command())?;
     let named = settled(ctx, &named).await?;
     let before = url(&named.config_in_force());
     let repository = given.or(before.clone());
@@ -65,6 +67,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         let question = "Archiving needs a restart of each member, with one switchover. Continue?";
         selection::confirm(ctx, args, question, "Aborted; nothing was changed").await?;
     }
+    claim::take(ctx, &named, action, action.command(), None).await?;
     if let Some(keys) = keys {
         secrets::change_to(ctx, &named, Name::S3, keys).await?;
     }

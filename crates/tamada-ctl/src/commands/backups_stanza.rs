@@ -17,14 +17,13 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::follower::{Follower, Poll};
 use crate::members::NamedCluster;
-use crate::selection;
-
-const ABORTED: &str = "Aborted; nothing was changed";
+use crate::{claim, selection};
 
 pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let scope = ctx.scope(args.text(CLUSTER))?;
     let named = ctx.read(&scope, ctx.group_or_own(args)).await?;
     super::require_permitted(&named, Action::BackupsStanza)?;
+    claim::check(ctx, &named, Action::BackupsStanza.command())?;
     if named.cluster.leader_member().is_none() {
         return Err(refusal("the cluster has no leader"));
     }
@@ -35,6 +34,16 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         None => Err(Failure::command("Choose one of --take-over, --copy and --new NAME")
             .with_hints([format!("{} doctor shows which of them apply", ctx.prog)])),
     }
+}
+
+/// Comes before the first change.
+async fn begin(ctx: &mut Context, args: &Args, named: &NamedCluster, question: &str) -> Result<(), Failure> {
+    selection::confirm(ctx, args, question, "Aborted; nothing was changed").await?;
+    take_claim(ctx, named).await
+}
+
+async fn take_claim(ctx: &mut Context, named: &NamedCluster) -> Result<(), Failure> {
+    claim::take(ctx, named, Action::BackupsStanza, Action::BackupsStanza.command(), None).await
 }
 
 fn ownership(named: &NamedCluster) -> Option<Ownership> {
@@ -58,7 +67,7 @@ async fn take_over(ctx: &mut Context, args: &Args, named: &NamedCluster) -> Resu
         "If the original cluster{leader} still runs, it loses its archiving and backups, and a restore will bring back \
          this cluster's data. Declare it dead?"
     );
-    selection::confirm(ctx, args, &tamada_wire::events::one_line(&question), ABORTED).await?;
+    begin(ctx, args, named, &tamada_wire::events::one_line(&question)).await?;
     backup::change(ctx, named, |tasks| tasks.ownership.iter_mut().for_each(|own| own.take_over = own.term == 0))
         .await?;
     let named = wait(ctx, named, "taken the stanza", |named| ownership(named).is_some_and(|own| own.term > 0)).await?;
@@ -86,9 +95,11 @@ async fn move_to(ctx: &mut Context, args: &Args, named: &NamedCluster, stanza: &
             "The backups in the stanza {present} stay in {repository}, but this cluster will no longer use or expire \
              them. Continue?"
         );
-        selection::confirm(ctx, args, &question, ABORTED).await?;
+        begin(ctx, args, named, &question).await?;
         write(ctx, named, |_| json!({"backup": {"pgbackrest": {"stanza": stanza}}})).await?;
     }
+    // A second run comes here without a question.
+    take_claim(ctx, named).await?;
     let name = format!("{stanza} {repository}");
     let has_moved = |named: &NamedCluster| ownership(named).is_some_and(|own| own.repository == name);
     let named = wait(ctx, named, "begun to use the stanza", has_moved).await?;
@@ -118,11 +129,12 @@ async fn become_copy(ctx: &mut Context, args: &Args, named: &NamedCluster) -> Re
     if !is_isolated {
         let question =
             "This cluster will have no backups, permanent slots, subscriptions or jobs, and restarts. Continue?";
-        selection::confirm(ctx, args, question, ABORTED).await?;
+        begin(ctx, args, named, question).await?;
         write(ctx, named, |before| difference(before, &as_copy(before))).await?;
         let is_pending = |named: &NamedCluster| named.cluster.leader_member().is_some_and(|it| it.pending_restart);
         wait(ctx, named, "noticed the change", is_pending).await?;
     }
+    take_claim(ctx, named).await?;
     restart::run(ctx, &args.clone().with_group(named.group).with_flag(ROLLING).with_flag(FORCE)).await?;
     ctx.console.print("This cluster is an isolated copy now, without backups");
     Ok(())

@@ -72,6 +72,9 @@ async fn show_notes(ctx: &mut Context, named: &NamedCluster, format: Format) {
     if let Some(upgrade) = upgrade::unfinished(&named.cluster).filter(|_| format == Format::Pretty) {
         ctx.console.print(format_args!(" {}", upgrade::headline(upgrade)));
     }
+    if named.cluster.claim().is_some() && format == Format::Pretty {
+        ctx.console.print(format_args!(" {}", named.cluster.explain(tamada_model::Ongoing::Claimed).cause));
+    }
     let now = clock::now();
     for refused in named.cluster.duplicate_names(now).filter(|_| format == Format::Pretty) {
         ctx.console.print(format_args!(" Warning: {}", refused.describe(now)));

@@ -1,6 +1,7 @@
 //! `member remove`: takes a database host or a witness out of the cluster.
 //!
-//! The command keeps no state. Each step does nothing if its result is there, so a second run completes the first.
+//! The command keeps no state beside its claim. Each step does nothing if its result is there, so a second run completes
+//! the first.
 
 mod plan;
 
@@ -20,7 +21,7 @@ use crate::failure::Failure;
 use crate::follower::{Follower, LastLine, Poll};
 use crate::members::NamedCluster;
 use crate::outcome::{describe_call_error, warnings};
-use crate::{clock, selection, store};
+use crate::{claim, clock, selection, store};
 use plan::{Node, Target};
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -41,16 +42,17 @@ pub async fn remove(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     }
     let label = crate::formation::label(&scope, named.group);
     let word = args.text(NAME).unwrap_or_default();
-    let (mut target, mut nodes) = check(ctx, &mut named, word).await?;
+    let (target, nodes) = check(ctx, &mut named, word).await?;
     if !args.flag(FORCE) {
         plan::steps(&named, &target).iter().for_each(|step| ctx.console.print(step));
         print_warnings(ctx, &named, &plan::nodes_afterwards(&nodes, &target), &target);
         let question = format!("Are you sure you want to remove {} from cluster {label}?", target.name);
         selection::confirm(ctx, args, &question, "Aborted removal").await?;
-        // The prompt may have been open for long.
-        named = ctx.read_again(&named).await?;
-        (target, nodes) = check(ctx, &mut named, word).await?;
     }
+    claim::take(ctx, &named, target.action(), &target.command(), target.leaving_node()).await?;
+    // Another command may have run until now.
+    named = ctx.read_again(&named).await?;
+    let (target, nodes) = check(ctx, &mut named, word).await?;
     let repeat = [format!("to complete the removal, run: {} member remove {scope} {}", ctx.prog, target.name)];
     ctx.if_interrupted = Some(Failure::command("Interrupted").with_hints(repeat.clone()));
     perform(ctx, &mut named, &target).await.map_err(|failure| failure.with_hints(repeat))?;
@@ -75,6 +77,7 @@ fn progress(ctx: &mut Context, line: impl std::fmt::Display) {
 async fn check(ctx: &mut Context, named: &mut NamedCluster, word: &str) -> Result<(Target, Vec<Node>), Failure> {
     let nodes = nodes(ctx, named).await?;
     let target = plan::find(named, &nodes, word)?;
+    claim::check(ctx, named, &target.command())?;
     if target.is_database {
         wait(ctx, named, SETTLE_TIMEOUT, plan::leader_change).await?;
     }
@@ -122,8 +125,10 @@ async fn perform(ctx: &mut Context, named: &mut NamedCluster, target: &Target) -
         |now: &NamedCluster| target.ignores_roster(now).then(|| format!("the member key of {name} to expire"));
     wait(ctx, named, timeout, old_key).await?;
     // The record stops the agent and its voter, whose vote the change of the voters may need.
+    claim::keep_for_agents(ctx, true);
     remove_node(ctx, target).await?;
     record(ctx, named, target).await?;
+    claim::keep_for_agents(ctx, false);
     wait(ctx, named, timeout, |now| plan::remainder(now, name)).await
 }
 

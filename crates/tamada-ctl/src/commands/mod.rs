@@ -60,7 +60,7 @@ const FOR_ONE_GROUP: [&str; 13] = [
 
 /// Refuses an action that may not begin during an operation in progress.
 fn require_permitted(named: &NamedCluster, action: Action) -> Result<(), Failure> {
-    named.cluster.blocker(action).map(Failure::blocked).map_or(Ok(()), Err)
+    named.cluster.operation_blocker(action).map(Failure::blocked).map_or(Ok(()), Err)
 }
 
 pub async fn run(ctx: &mut Context, command: &str, args: &Args) -> Result<(), Failure> {

@@ -8,10 +8,11 @@ mod follow;
 mod plan;
 
 use serde_json::{Value, json};
-use tamada_model::{Member, MemberName, Pitr, PitrPhase};
+use tamada_model::{Action, Member, MemberName, Operation, Pitr, PitrPhase};
 use tamada_wire::keys::parse_pitr;
 
 use super::operation::{Endpoint, until_members_run};
+use crate::claim;
 use crate::cli::{
     ABORT, Args, BESIDE, CLUSTER, DISCARD, DRY_RUN, MEMBER, RESUME, SET, SKIP_ARCHIVING, TARGET_LSN, TARGET_NAME,
     TARGET_TIME, TARGET_TIMELINE,
@@ -75,6 +76,7 @@ async fn start(ctx: &mut Context, args: &Args, named: &NamedCluster) -> Result<(
         };
         return Err(Failure::Command(format!("{name} cannot be restored: {cause}")));
     }
+    claim::require_free(ctx, named, Action::Pitr).await?;
     let mut request = start_request(args);
     let (pitr, response) = ENDPOINT.post(ctx, name, member, &request).await?;
     members::show(&mut ctx.console, named, Format::Pretty, Columns::AsNeeded);
@@ -89,7 +91,9 @@ async fn start(ctx: &mut Context, args: &Args, named: &NamedCluster) -> Result<(
     request["set"] = json!(pitr.plan.backup);
     request["timeline"] = json!(pitr.plan.timeline.number());
     request["dry_run"] = json!(false);
+    claim::require_free(ctx, named, Action::Pitr).await?;
     let (pitr, _) = ENDPOINT.post(ctx, name, member, &request).await?;
+    claim::sign(ctx, named, Operation::Pitr(Box::new(pitr.clone()))).await?;
     follow::to_the_end(ctx, args, named, pitr.id).await
 }
 

@@ -8,10 +8,11 @@ mod plan;
 
 use serde_json::{Value, json};
 use tamada_diagnose::upgrade::{headline, unfinished};
-use tamada_model::{MemberName, Upgrade, UpgradePhase, UpgradePlan};
+use tamada_model::{Action, MemberName, Operation, Upgrade, UpgradePhase, UpgradePlan};
 use tamada_wire::keys::parse_upgrade;
 
 use super::operation::{Endpoint, get, until_members_run};
+use crate::claim;
 use crate::cli::{
     ABORT, Args, CHECK, CLUSTER, DROP_LOGICAL_SLOTS, FINALIZE, FORCE, NO_RESERVE, RESERVE, ROLLBACK, TO,
     UPDATE_EXTENSIONS, WITHOUT_BACKUP,
@@ -131,6 +132,7 @@ fn with(request: &Value, flag: &str) -> Value {
 
 /// The leader may have changed during a check or a prompt.
 async fn post(ctx: &mut Context, named: &NamedCluster, request: &Value) -> Result<Upgrade, Failure> {
+    claim::require_free(ctx, named, Action::Upgrade).await?;
     let NamedCluster { cluster, scope, .. } = &ctx.read_again(named).await?;
     let Some((name, leader)) = cluster.leader_name().zip(cluster.leader_member()) else {
         return Err(Failure::Command(format!(
@@ -138,7 +140,11 @@ async fn post(ctx: &mut Context, named: &NamedCluster, request: &Value) -> Resul
             ctx.prog
         )));
     };
-    Ok(ENDPOINT.post(ctx, name, leader, request).await?.0)
+    let (upgrade, _) = ENDPOINT.post(ctx, name, leader, request).await?;
+    if request["dry_run"] != true {
+        claim::sign(ctx, named, Operation::Upgrade(Box::new(upgrade.clone()))).await?;
+    }
+    Ok(upgrade)
 }
 
 /// There is a prompt only if the request can take effect. Otherwise the agent says why it cannot.

@@ -1,13 +1,15 @@
 //! Conformance checks for reads and for the keys without a lease.
 
+use std::time::Duration;
+
 use serde_json::json;
 use tamada_model::{
-    Cluster, Document, FailoverRequest, HistoryEntry, Initialize, Lsn, MemberName, Status, SyncState, SystemId,
+    Action, Cluster, Document, FailoverRequest, HistoryEntry, Initialize, Lsn, MemberName, Status, SyncState, SystemId,
     Versioned,
 };
 
 use super::{CheckResult, Fixture, LONG_TTL, TIMEOUT, conflict, done, expect, expect_eq, member_record, read_cluster};
-use crate::{Renewal, WriteResult};
+use crate::{Renewal, UpdateError, WriteResult, claim};
 
 const OLD_ID: &str = "7277694203142172922";
 const NEW_ID: &str = "7277694203142172923";
@@ -192,4 +194,31 @@ fn config(loop_wait: u64) -> Document {
         serde_json::Value::Object(document) => document,
         _ => Document::new(),
     }
+}
+
+pub async fn one_of_two_commands_gets_the_claim(fixture: Fixture) -> CheckResult {
+    let (a, b) = (fixture.open("a"), fixture.open("b"));
+    let (removal, upgrade) = (claim::new("member remove c", "a"), claim::new("upgrade", "b"));
+    // The first round creates the key, and the second finds it released.
+    for _ in 0..2 {
+        let results = tokio::join!(
+            claim::take(&*a, &removal, Action::RemoveMember, |_| false, TIMEOUT),
+            claim::take(&*b, &upgrade, Action::Upgrade, |_| false, TIMEOUT),
+        );
+        let (winner, loser) = match results {
+            (Ok(()), Err(UpdateError::Declined(_))) => (&removal, &upgrade),
+            (Err(UpdateError::Declined(_)), Ok(())) => (&upgrade, &removal),
+            other => return Err(format!("not exactly one claim: {other:?}")),
+        };
+        let seen = read_cluster(&b).await?.claim().cloned().ok_or("no claim")?;
+        let is_silent = || claim::stays_silent(&*b, &seen, Duration::ZERO, TIMEOUT);
+        expect_eq("another's renewal", claim::renew(&*b, loser, TIMEOUT).await, Ok(()))?;
+        expect_eq("silence", is_silent().await, Ok(true))?;
+        expect_eq("renewal", claim::renew(&*a, winner, TIMEOUT).await, Ok(()))?;
+        expect_eq("silence after a renewal", is_silent().await, Ok(false))?;
+        expect_eq("a late lapse", claim::lapse(&*b, &seen, TIMEOUT).await, Ok(()))?;
+        expect_eq("holder", read_cluster(&a).await?.claim().map(|held| &held.id), Some(&winner.id))?;
+        expect_eq("release", claim::edit(&*a, TIMEOUT, |claims| claims.release(winner)).await, Ok(()))?;
+    }
+    Ok(())
 }

@@ -150,6 +150,11 @@ fn value_reads_back(key: &str, value: &str) -> bool {
         ),
         keys::RENEWAL => reads_back(value, |text| keys::parse_renewal(text.as_bytes()), keys::renewal_json),
         keys::ROSTER => reads_back(value, |text| not_default(keys::parse_roster(text.as_bytes())), keys::roster_json),
+        keys::CLAIM => reads_back(
+            value,
+            |text| not_default(keys::parse_claims(text.as_bytes())),
+            |all| keys::claims_json(all.clone()),
+        ),
         keys::DUPLICATES => reads_back(
             value,
             |text| not_default(keys::parse_duplicates(text.as_bytes())),

@@ -44,6 +44,8 @@ pub enum Ongoing {
     Unfinalized,
     /// A removal is recorded, and the agents have yet to stop that member.
     Leaving,
+    /// A command holds the claim. The actions that this refuses are those that take it.
+    Claimed,
 }
 
 impl Action {
@@ -69,21 +71,21 @@ impl Action {
         const Y: bool = true;
         const N: bool = false;
         #[rustfmt::skip]
-        let [recovery, check, preparing, stopped, finishing, reserve, unfinalized, leaving] = match self {
-            //                       rec chk pre sto fin res unf lea
-            Self::Switchover     => [N,  Y,  N,  N,  Y,  Y,  Y,  Y],
-            Self::Restart        => [N,  Y,  N,  N,  Y,  Y,  Y,  Y],
-            Self::Reinit         => [N,  Y,  N,  N,  Y,  Y,  Y,  Y],
-            Self::Backup         => [N,  Y,  Y,  N,  Y,  Y,  Y,  Y],
-            Self::RotatePassword => [N,  Y,  Y,  N,  Y,  Y,  Y,  Y],
-            Self::EditHba        => [Y,  Y,  Y,  Y,  Y,  Y,  Y,  Y],
-            Self::RollingRestart => [N,  N,  N,  N,  Y,  N,  Y,  Y],
-            Self::BackupsSetup   => [N,  N,  N,  N,  Y,  N,  Y,  Y],
-            Self::BackupsStanza  => [N,  N,  N,  N,  Y,  Y,  Y,  Y],
-            Self::RemoveMember   => [N,  N,  N,  N,  Y,  N,  Y,  Y],
-            Self::RemoveWitness  => [Y,  Y,  Y,  Y,  Y,  Y,  Y,  Y],
-            Self::Pitr           => [Y,  N,  N,  N,  N,  N,  Y,  Y],
-            Self::Upgrade        => [N,  N,  N,  N,  N,  N,  N,  N],
+        let [recovery, check, preparing, stopped, finishing, reserve, unfinalized, leaving, claimed] = match self {
+            //                       rec chk pre sto fin res unf lea cla
+            Self::Switchover     => [N,  Y,  N,  N,  Y,  Y,  Y,  Y,  Y],
+            Self::Restart        => [N,  Y,  N,  N,  Y,  Y,  Y,  Y,  Y],
+            Self::Reinit         => [N,  Y,  N,  N,  Y,  Y,  Y,  Y,  Y],
+            Self::Backup         => [N,  Y,  Y,  N,  Y,  Y,  Y,  Y,  Y],
+            Self::RotatePassword => [N,  Y,  Y,  N,  Y,  Y,  Y,  Y,  Y],
+            Self::EditHba        => [Y,  Y,  Y,  Y,  Y,  Y,  Y,  Y,  Y],
+            Self::RollingRestart => [N,  N,  N,  N,  Y,  N,  Y,  Y,  N],
+            Self::BackupsSetup   => [N,  N,  N,  N,  Y,  N,  Y,  Y,  N],
+            Self::BackupsStanza  => [N,  N,  N,  N,  Y,  Y,  Y,  Y,  N],
+            Self::RemoveMember   => [N,  N,  N,  N,  Y,  N,  Y,  Y,  N],
+            Self::RemoveWitness  => [Y,  Y,  Y,  Y,  Y,  Y,  Y,  Y,  N],
+            Self::Pitr           => [Y,  N,  N,  N,  N,  N,  Y,  Y,  N],
+            Self::Upgrade        => [N,  N,  N,  N,  N,  N,  N,  N,  N],
         };
         match ongoing {
             Ongoing::Recovery => recovery,
@@ -94,6 +96,7 @@ impl Action {
             Ongoing::Reserve => reserve,
             Ongoing::Unfinalized => unfinalized,
             Ongoing::Leaving => leaving,
+            Ongoing::Claimed => claimed,
         }
     }
 
@@ -118,7 +121,7 @@ impl Action {
 }
 
 impl Ongoing {
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Recovery,
         Self::UpgradeCheck,
         Self::UpgradePreparing,
@@ -127,6 +130,7 @@ impl Ongoing {
         Self::Reserve,
         Self::Unfinalized,
         Self::Leaving,
+        Self::Claimed,
     ];
 
     pub fn text(self) -> &'static str {
@@ -137,6 +141,7 @@ impl Ongoing {
             Self::Reserve => "a major upgrade still keeps a reserve",
             Self::Unfinalized => "a major upgrade is not finalized",
             Self::Leaving => "a removed member still runs",
+            Self::Claimed => "another command is in progress",
         }
     }
 }
@@ -145,7 +150,7 @@ impl Ongoing {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Blocker {
     pub ongoing: Ongoing,
-    /// A clause that names what is running.
+    /// A clause that names what is running, and who began it.
     pub cause: String,
     /// How to end it.
     pub remedy: String,
@@ -167,6 +172,12 @@ impl Cluster {
         self.ongoing().find(|ongoing| !action.permits(*ongoing)).map(|ongoing| self.explain(ongoing))
     }
 
+    /// Like [`Self::blocker`], for a caller that holds the claim, or is about to take it.
+    pub fn operation_blocker(&self, action: Action) -> Option<Blocker> {
+        // The claim is the last column, so it hides no other.
+        self.blocker(action).filter(|blocker| blocker.ongoing != Ongoing::Claimed)
+    }
+
     fn is_in(&self, ongoing: Ongoing) -> bool {
         let upgrade = self.upgrade.as_ref().map(|key| &key.value);
         let phase = upgrade.map(|upgrade| upgrade.phase);
@@ -180,10 +191,11 @@ impl Cluster {
             Ongoing::Reserve => self.upgrade_reserve().is_some(),
             Ongoing::Unfinalized => phase == Some(UpgradePhase::Completed),
             Ongoing::Leaving => self.members.keys().any(|name| self.is_leaving(name)),
+            Ongoing::Claimed => self.claim().is_some(),
         }
     }
 
-    fn explain(&self, ongoing: Ongoing) -> Blocker {
+    pub fn explain(&self, ongoing: Ongoing) -> Blocker {
         let end_upgrade = match self.upgrade.as_ref().is_some_and(|key| key.value.phase.can_be_aborted()) {
             true => "wait for it, or end it with upgrade --abort",
             false => "wait for it; the upgrade command follows it",
@@ -196,7 +208,43 @@ impl Cluster {
             Ongoing::Reserve => "end it with upgrade --finalize or upgrade --rollback",
             Ongoing::Unfinalized => "end it with upgrade --finalize",
             Ongoing::Leaving => "repeat member remove, which shows what the removal waits for",
+            Ongoing::Claimed => {
+                "wait for it, or interrupt it there; if it has died, repeat it, or wait a minute for its claim to lapse"
+            }
         };
-        Blocker { ongoing, cause: ongoing.text().to_owned(), remedy: remedy.to_owned() }
+        let (what, by) = match (ongoing, self.claim()) {
+            (Ongoing::Claimed, Some(claim)) => (format!("`{}` is in progress", claim.command), Some(claim.by.as_str())),
+            (Ongoing::Claimed | Ongoing::Leaving, _) => (ongoing.text().to_owned(), None),
+            (Ongoing::Recovery, _) => (ongoing.text().to_owned(), self.pitr_initiator()),
+            (
+                Ongoing::UpgradeCheck
+                | Ongoing::UpgradePreparing
+                | Ongoing::UpgradeStopped
+                | Ongoing::UpgradeFinishing
+                | Ongoing::Reserve
+                | Ongoing::Unfinalized,
+                _,
+            ) => (ongoing.text().to_owned(), self.upgrade_initiator()),
+        };
+        let cause = by.map(|by| format!("{what}, begun by {by}")).unwrap_or(what);
+        Blocker { ongoing, cause, remedy: remedy.to_owned() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_claim_is_the_last_column() {
+        assert_eq!(Ongoing::ALL.last(), Some(&Ongoing::Claimed));
+    }
+
+    /// The holders of the claim restart and switch over through the same requests as an operator.
+    #[test]
+    fn a_claim_refuses_no_single_step() {
+        assert!(
+            [Action::Switchover, Action::Restart, Action::Backup].iter().all(|step| step.permits(Ongoing::Claimed))
+        );
     }
 }

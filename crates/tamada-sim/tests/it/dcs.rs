@@ -176,8 +176,11 @@ fn locked<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
 async fn conforms(model: Arc<Model>, except: &[&str]) {
     // The client has no request for an auxiliary key, which the simulator writes directly. There is no key of a recovery or an upgrade, which no
     // simulated operator requests.
-    let not_modelled =
-        ["an_auxiliary_key_is_compared_swapped_and_notified", "each_operation_is_read_back_and_notified"];
+    let not_modelled = [
+        "an_auxiliary_key_is_compared_swapped_and_notified",
+        "one_of_two_commands_gets_the_claim",
+        "each_operation_is_read_back_and_notified",
+    ];
     conformance::run_except(model, &[except, &not_modelled].concat()).await;
 }
 

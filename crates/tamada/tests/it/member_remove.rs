@@ -131,6 +131,31 @@ fn a_third_database_replaces_a_dead_witness_and_a_killed_command_is_repeated() {
     });
 }
 
+#[test]
+fn a_removal_keeps_an_upgrade_out_and_is_completed_when_its_claim_lapses() {
+    Hosts::with_a_past(|mut hosts| {
+        let [(leader, _), (leaving, name)] = roles(&hosts);
+        let password = hosts.succeeds(leader, "tamadactl password show restapi");
+        // With a full pipe, the command stops at its first line of output: after its claim, and before its first change.
+        let full = "mkfifo held; exec 3<>held; dd if=/dev/zero of=held bs=4096 oflag=nonblock || true";
+        let removal =
+            hosts.spawn(leader, &format!("{full}; exec tamadactl member remove {name} --force >&3"), "removal");
+        let claimed = format!("`member remove {name}` is in progress, begun by ");
+        wait("the claim is taken", || hosts.succeeds(leader, "tamadactl list").contains(&claimed).then_some(()));
+        let curl = format!("curl -sS -m 60 --noproxy '*' --cacert /etc/tamada/ca.crt -u admin:{}", password.trim());
+        let start = r#"'{"action":"start","to":99,"without_backup":true}' https://localhost:8008/tamada/upgrade"#;
+        let refusal = hosts.succeeds(leader, &format!("{curl} -w ' %{{http_code}}' -d {start}"));
+        assert!(refusal.starts_with(&claimed) && refusal.ends_with(" 409"), "{refusal}");
+
+        // The command dies between the removal of the node and the record.
+        hosts.succeeds(leader, &format!("tamadactl store remove {name} --force"));
+        drop(removal);
+        assert_exits(&mut hosts.cluster, leaving);
+        wait("the claim lapses", || (!hosts.succeeds(leader, "tamadactl list").contains(&claimed)).then_some(()));
+        assert_eq!(voters(&hosts, leader), 2);
+    });
+}
+
 /// For three members that have not been started, on any external DCS.
 pub fn live_and_dead_members_are_removed(mut cluster: TestCluster) {
     cluster.start_all();

@@ -106,7 +106,7 @@ fn start(request: &PitrStart, cluster: &Cluster, settings: &Settings) -> Result<
     if settings.standby_cluster.is_some() {
         return Err(PitrRefusal::StandbyCluster);
     }
-    if cluster.blocker(Action::Pitr).is_some() {
+    if cluster.operation_blocker(Action::Pitr).is_some() {
         return Err(PitrRefusal::Upgrade);
     }
     cluster.system_id().ok_or(PitrRefusal::NotInitialized)?;

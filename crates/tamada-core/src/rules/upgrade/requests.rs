@@ -156,7 +156,7 @@ pub fn obstacle(cluster: &Cluster, settings: &Settings) -> Option<UpgradeRefusal
 fn start(request: &UpgradeStart, cluster: &Cluster, settings: &Settings, now: Wall) -> Result<Upgrade, UpgradeRefusal> {
     let UpgradeStart { member: ref leader, from, to, mut options, .. } = *request;
     let last = cluster.upgrade.as_ref().map(|key| &key.value);
-    if let Some(blocker) = cluster.blocker(Action::Upgrade) {
+    if let Some(blocker) = cluster.operation_blocker(Action::Upgrade) {
         return Err(match last.filter(|last| last.phase.is_active() || last.phase == UpgradePhase::Completed) {
             Some(last) => UpgradeRefusal::WrongPhase(last.phase),
             None if blocker.ongoing == Ongoing::Recovery => UpgradeRefusal::Recovery,

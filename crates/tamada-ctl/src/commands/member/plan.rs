@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tamada_diagnose::store::NodeStatuses;
 use tamada_model::document::boolean;
-use tamada_model::{Action, Cluster, Member, MemberName};
+use tamada_model::{Action, Cluster, LeavingNode, Member, MemberName};
 use tamada_net::address::{split, unbracket};
 use tamada_raft::StoreStatus;
 
@@ -80,6 +80,17 @@ impl Target {
         if self.is_database { Action::RemoveMember } else { Action::RemoveWitness }
     }
 
+    /// The same for each way to name the member, so that any of them resumes the claim.
+    pub fn command(&self) -> String {
+        format!("member remove {}", self.name)
+    }
+
+    /// A witness is recorded first, so its removal leaves nothing to complete.
+    pub fn leaving_node(&self) -> Option<LeavingNode> {
+        let node = self.node.as_ref().filter(|_| self.is_database)?;
+        Some(LeavingNode { member: self.name.clone(), address: node.address.clone(), id: node.id })
+    }
+
     /// Its member key is from Patroni or an older release.
     pub fn ignores_roster(&self, named: &NamedCluster) -> bool {
         named.cluster.member(&self.name).is_some_and(|member| member.agent.is_none())
@@ -138,7 +149,7 @@ pub fn leader_change(named: &NamedCluster) -> Option<String> {
     let cluster = &named.cluster;
     let is_requested = cluster.failover.as_ref().is_some_and(|request| request.value.scheduled_at.is_none());
     let is_unsettled = is_requested || cluster.running_leader().is_none();
-    (is_unsettled && !named.mode().pause && cluster.blocker(Action::RemoveMember).is_none())
+    (is_unsettled && !named.mode().pause && cluster.operation_blocker(Action::RemoveMember).is_none())
         .then(|| "a running leader, without which no database is removed".to_owned())
 }
 
@@ -186,7 +197,7 @@ pub fn check_database(named: &NamedCluster, target: &Target) -> Result<(), Failu
         let streams = member.is_running() && member.stuck.is_none() && !member.tags.nostream();
         cluster.leader_name() == Some(*name) || streams && !member.tags.nosync()
     };
-    let (cause, hint) = if let Some(blocker) = cluster.blocker(target.action()) {
+    let (cause, hint) = if let Some(blocker) = cluster.operation_blocker(target.action()) {
         return Err(target.refusal(&blocker.cause, &blocker.remedy));
     } else if !target.is_database {
         return Ok(());

@@ -17,6 +17,7 @@ use tamada_model::document::boolean;
 use tamada_model::restart_parameters::LimitChange;
 use tamada_model::{Action, CandidateRule, MemberName, PendingRestart};
 
+use crate::claim;
 use crate::cli::{ALL, Args, TIMEOUT};
 use crate::commands::reload::loop_wait;
 use crate::commands::switchover;
@@ -45,6 +46,8 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     ctx.group(args)?;
     let Selection { clusters, members } = selection::choose_by_role(ctx, args).await?;
     let named = clusters.of(&members[0]).clone();
+    let action = Action::RollingRestart;
+    claim::check(ctx, &named, action.command())?;
     let refused = |reason| Failure::Command(format!("No member was restarted: {reason}"));
     let leader = undisturbed_leader(&named).map_err(refused)?.clone();
     let before = settled_statuses(ctx, &named).await.map_err(refused)?;
@@ -61,6 +64,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     show_plan(ctx, &named, &leader, &pending, &steps);
     let question = format!("Are you sure you want to restart cluster {} in this order?", named.scope);
     selection::confirm(ctx, args, &question, "Aborted restart").await?;
+    claim::take(ctx, &named, action, action.command(), None).await?;
     let rolling = Rolling { args, named: &named, leader: &leader, before };
     let (next_run, success) = match args.flag(ALL) {
         true => ("restarts every member again", "every member was restarted"),
@@ -99,7 +103,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
 /// In pause, or while `/sync` is outdated, no member would replace a leader whose restart fails. A switchover would
 /// replace a scheduled one.
 fn undisturbed_leader(named: &NamedCluster) -> Result<&MemberName, String> {
-    if let Some(blocker) = named.cluster.blocker(Action::RollingRestart) {
+    if let Some(blocker) = named.cluster.operation_blocker(Action::RollingRestart) {
         return Err(blocker.to_string());
     }
     if named.mode().pause {

@@ -1,0 +1,92 @@
+//! The `claim` key: the one command with several steps that may run now. `docs/operate/concurrent-operations.md`
+//! describes it.
+
+use std::time::Duration;
+
+use crate::{Cluster, MemberName, Operation, Wall};
+
+/// The `claim` key. It is changed only by compare-and-swap, and never deleted, so its version also shows a claim that
+/// was taken and released since a read.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Claims {
+    pub held: Option<Claim>,
+    /// A recovery and an upgrade hold the claim only until their own key is written, which does not say who began them.
+    pub pitr: Option<Initiator>,
+    pub upgrade: Option<Initiator>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Claim {
+    /// Random, for one run of a command.
+    pub id: String,
+    /// The words after `tamadactl`. Another run of the same command may resume the claim.
+    pub command: String,
+    /// The user, the host and the process.
+    pub by: String,
+    /// By the holder's clock. No claim lapses because of it.
+    pub renewed_at: Wall,
+    /// The claim lapses when a reader has seen no renewal for this time.
+    pub ttl: Duration,
+    pub leaving: Option<LeavingNode>,
+}
+
+/// The database host that a removal takes out of the embedded store. That step cannot be undone.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct LeavingNode {
+    pub member: MemberName,
+    pub address: String,
+    pub id: u64,
+}
+
+/// Who began the recovery or the upgrade with this `id`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Initiator {
+    pub id: u64,
+    pub by: String,
+}
+
+impl Claims {
+    /// Records who began the operation.
+    pub fn sign(&mut self, operation: &Operation, by: &str) {
+        let (initiator, id) = match operation {
+            Operation::Pitr(pitr) => (&mut self.pitr, pitr.id),
+            Operation::Upgrade(upgrade) => (&mut self.upgrade, upgrade.plan.id),
+        };
+        *initiator = Some(Initiator { id, by: by.to_owned() });
+    }
+
+    pub fn release(&mut self, claim: &Claim) {
+        self.held.take_if(|held| held.id == claim.id);
+    }
+}
+
+impl Claim {
+    pub const TTL: Duration = Duration::from_secs(30);
+    pub const RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
+
+    /// For how long the claim must go without a renewal before this command may replace it. `None` if its holder seems
+    /// to run. The wall clock only spares that wait, so a wrong one delays a command, and never lets two run.
+    pub fn silence_to_replace(&self, command: &str, now: Wall) -> Option<Duration> {
+        match self.command == command {
+            true => Some(self.ttl / 5),
+            false => (now.seconds_from(self.renewed_at).abs() > self.ttl.as_secs_f64()).then_some(self.ttl),
+        }
+    }
+}
+
+impl Cluster {
+    pub fn claim(&self) -> Option<&Claim> {
+        self.claims.as_ref()?.value.held.as_ref()
+    }
+
+    /// Who began the latest recovery. Unknown if both the command and the agent were of an older release.
+    pub fn pitr_initiator(&self) -> Option<&str> {
+        let initiator = self.claims.as_ref()?.value.pitr.as_ref()?;
+        (initiator.id == self.pitr.as_ref()?.value.id).then_some(&initiator.by)
+    }
+
+    pub fn upgrade_initiator(&self) -> Option<&str> {
+        let initiator = self.claims.as_ref()?.value.upgrade.as_ref()?;
+        (initiator.id == self.upgrade.as_ref()?.value.plan.id).then_some(&initiator.by)
+    }
+}
