@@ -14,7 +14,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-pub use overlay::login;
+pub use overlay::{login, role_login};
 pub(crate) use sealed::derive_password;
 pub use sealed::{Keys, NoRandomness, SealError, Sealed, random_password};
 

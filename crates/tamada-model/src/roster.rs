@@ -17,6 +17,8 @@ pub struct Roster {
 pub struct RosterEntry {
     /// The host of its last `conn_url`: an IP address or a DNS name, as the member published it.
     pub host: Option<String>,
+    /// The port of that `conn_url`. The releases up to 0.3.0 do not keep it.
+    pub port: Option<u16>,
     pub api_url: Option<String>,
     pub site: Option<Site>,
     /// Later than any earlier removal of the name.

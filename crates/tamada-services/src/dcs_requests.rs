@@ -4,9 +4,11 @@
 use std::time::Duration;
 
 use serde_json::Value;
-use tamada_config::dynamic::{Resolved, review_change};
+use tamada_config::dynamic::{Resolved, in_force, review_change};
 use tamada_dcs::{Dcs, WriteResult};
+use tamada_diagnose::Unfenced;
 use tamada_model::{Document, FailoverRequest, Reply, Request, Versioned, document};
+use tamada_wire::rest::ClusterMode;
 
 /// `None` for a request that the core has to handle. `dcs` is the name of the DCS in use.
 pub async fn write(store: &dyn Dcs, dcs: &str, request: &Request, timeout: Duration) -> Option<Reply> {
@@ -62,6 +64,17 @@ async fn current_config(store: &dyn Dcs, timeout: Duration) -> Option<Versioned<
     Some(Versioned { version: config.version, value: (*config.value).clone() })
 }
 
+/// The warning for a change that ends a pause. As in Patroni, the change is made regardless: `resume` of every release
+/// sends it, also when the operator insists.
+async fn unfenced(store: &dyn Dcs, before: &Document, after: &Document, timeout: Duration) -> Vec<String> {
+    let [before, after] = [before, after].map(|config| ClusterMode::of_config(&in_force(config)));
+    if !before.pause || after.pause {
+        return Vec::new();
+    }
+    let Ok(cluster) = store.read(timeout).await else { return Vec::new() };
+    Vec::from_iter(Unfenced::find(&cluster, before).map(|unfenced| unfenced.warning()))
+}
+
 async fn patch_config(store: &dyn Dcs, dcs: &str, patch: &Document, timeout: Duration) -> Reply {
     let Some(Versioned { version, value: before }) = current_config(store, timeout).await else {
         return Reply::page(503);
@@ -69,6 +82,7 @@ async fn patch_config(store: &dyn Dcs, dcs: &str, patch: &Document, timeout: Dur
     let mut after = before.clone();
     document::patch(&mut after, patch);
     let Resolved { to_store, warnings, .. } = review_change(&before, &after, dcs);
+    let warnings = [unfenced(store, &before, &to_store, timeout).await, warnings].concat();
     if to_store != before
         && let Some(reply) = failure(store.set_config(&to_store, Some(&version), timeout).await, Reply::page(409))
     {
@@ -81,6 +95,7 @@ async fn put_config(store: &dyn Dcs, dcs: &str, config: &Document, timeout: Dura
     let current = current_config(store, timeout).await;
     let before = current.as_ref().map(|current| current.value.clone()).unwrap_or_default();
     let Resolved { to_store, warnings, .. } = review_change(&before, config, dcs);
+    let warnings = [unfenced(store, &before, &to_store, timeout).await, warnings].concat();
     let wanted = Value::Object(to_store.clone());
     let same = current.as_ref().is_some_and(|current| document::same(&Value::Object(current.value.clone()), &wanted));
     // Compare-and-swap, so that a write that the DCS applies late cannot undo a newer one.

@@ -35,16 +35,26 @@ impl Secrets {
 
 /// The user and the password in force, as far as the configuration has them.
 pub fn login(local: &LocalConfig, name: Name) -> (Option<String>, Option<Secret>) {
+    if !name.is_role() {
+        let authentication = local.secrets().applied_to(ctl_config(&with_present_names(local))).authentication;
+        return authentication.map(|auth| (auth.username, auth.password)).unzip();
+    }
+    let credentials = role_login(local, name);
+    (credentials.username, credentials.password)
+}
+
+/// Like [`login`] for a database role, with the options of its connections.
+pub fn role_login(local: &LocalConfig, name: Name) -> Credentials {
+    let mut credentials = credentials(&with_present_names(local), name.text()).unwrap_or_default();
+    role(&mut credentials, local.secrets());
+    credentials
+}
+
+fn with_present_names(local: &LocalConfig) -> Document {
     let mut document = local.document().clone();
     legacy::rewrite(&mut document);
     crate::restored::rename_roles(&mut document, local.secrets());
-    if !name.is_role() {
-        let authentication = local.secrets().applied_to(ctl_config(&document)).authentication;
-        return authentication.map(|auth| (auth.username, auth.password)).unzip();
-    }
-    let mut credentials = credentials(&document, name.text()).unwrap_or_default();
-    role(&mut credentials, local.secrets());
-    (credentials.username, credentials.password)
+    document
 }
 
 /// Whether the value of this key comes from the cluster's secrets.

@@ -269,7 +269,8 @@ fn cluster_actions() -> Vec<Command> {
         command("failover", "Promote a replica, even if there is no leader", [cluster(), group(), force()])
             .args([candidate(), option(SITE, "SITE", "Accept only a candidate in this site")]),
         command("pause", "Turn automatic failover off (maintenance mode)", [cluster(), group(), wait()]),
-        command("resume", "Turn automatic failover on again", [cluster(), group(), wait()]),
+        command("resume", "Turn automatic failover on again", [cluster(), group(), wait()])
+            .arg(flag(FORCE, "Resume even beside a primary that has no agent; that can give two primaries")),
         command("edit-config", "Change the dynamic configuration", [cluster(), group(), force()]).args([
             setting(SET, "Set a key, with dots between levels; null removes it. Repeatable").short('s'),
             setting(PG, "Short for -s postgresql.parameters.KEY=VALUE").short('p'),

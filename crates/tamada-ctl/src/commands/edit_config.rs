@@ -13,10 +13,11 @@ use std::fs::File;
 use std::path::Path;
 
 use serde_json::Value;
-use tamada_config::dynamic::{LAST_VALID, Resolved, review_change};
+use tamada_config::dynamic::{LAST_VALID, Resolved, in_force, review_change};
 use tamada_config::yaml;
 use tamada_dcs::WriteResult;
 use tamada_model::{Document, MemberName, document};
+use tamada_wire::rest::ClusterMode;
 
 use crate::cli::{APPLY, Args, CLUSTER, FORCE, PG, QUIET, REPLACE, SET};
 use crate::console::Confirmation;
@@ -25,6 +26,8 @@ use crate::failure::Failure;
 use crate::members::NamedCluster;
 use crate::selection::join_names;
 
+const ENDS_PAUSE: &str =
+    "this change ends the pause, and turns automatic failover on; to stay paused, add -s pause=true";
 const CORRECT_REFUSED: &str =
     "correct the parameters in the warnings; in place of a refused value, the previous one stays in force";
 
@@ -59,8 +62,17 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let hidden = parameters::hidden(ctx, &named, &written, &after).await;
     warn(ctx, &hidden);
     super::hba::warn_about_edit(ctx, &named, &to_store).await;
+    let ends_pause = named.mode().pause && !ClusterMode::of_config(&in_force(&to_store)).pause;
+    if ends_pause {
+        warn(ctx, &[ENDS_PAUSE.to_owned()]);
+    }
     if confirm(ctx, args).await? == Confirmation::No {
         return Ok(());
+    }
+    if ends_pause {
+        // Here `--force` only stands for the answer to the prompt, so every script has it.
+        let mut now = ctx.read_again(&named).await?;
+        super::pause::primaries::check(ctx, &mut now, false).await?;
     }
     let command = format!("{} restart {scope} --rolling", ctx.prog);
     let restart = |unapplied: &[String]| restart_hint::describe(&before.value, &to_store, unapplied, &command);

@@ -1,6 +1,7 @@
 //! `pause` and `resume`: turn automatic failover off and on.
 
-mod primaries;
+mod agentless;
+pub(super) mod primaries;
 
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use serde_json::{Value, json};
 use tamada_api::client::Response;
 use tamada_model::MemberName;
 
-use crate::cli::{Args, CLUSTER, WAIT};
+use crate::cli::{Args, CLUSTER, FORCE, WAIT};
 use crate::commands::flush::leader_first;
 use crate::commands::reload::loop_wait;
 use crate::context::{Context, Request};
@@ -68,7 +69,7 @@ pub async fn run(ctx: &mut Context, args: &Args, action: Action) -> Result<(), F
         (false, Action::Pause) | (true, Action::Resume) => {}
     }
     if action == Action::Resume {
-        primaries::check(ctx, &mut named).await?;
+        primaries::check(ctx, &mut named, args.flag(FORCE)).await?;
     }
     let body = action.body();
     for (name, member) in leader_first(&named) {

@@ -77,6 +77,7 @@ fn follow_member_keys(roster: &mut Roster, cluster: &Cluster, pod_ttl: Option<Du
         if !is_leaving && name.as_str().len() <= TEXT_LENGTH_MAX {
             let entry = roster.admit(name, now);
             entry.host = member.address().map(|(host, _)| host).filter(fits).or(entry.host.take());
+            entry.port = member.address().map(|(_, port)| port).or(entry.port);
             entry.api_url = member.api_url.clone().filter(fits).or(entry.api_url.take());
             entry.site = member.site.clone().filter(|site| site.as_str().len() <= TEXT_LENGTH_MAX);
             entry.lost_since = None;
@@ -90,7 +91,7 @@ fn follow_member_keys(roster: &mut Roster, cluster: &Cluster, pod_ttl: Option<Du
         match pod_ttl {
             // A pod that was scaled away never returns, and any other pod may get its address.
             Some(ttl) => {
-                (entry.host, entry.api_url) = (None, None);
+                (entry.host, entry.port, entry.api_url) = (None, None, None);
                 now.seconds_from(since) < ttl.as_secs_f64()
             }
             // A member whose address has another name now was renamed.

@@ -14,6 +14,7 @@ pub fn parse_roster(value: &[u8]) -> Roster {
     for (name, entry) in roster["members"].as_object().into_iter().flatten() {
         let entry = RosterEntry {
             host: text(&entry["host"]),
+            port: entry["port"].as_u64().and_then(|port| port.try_into().ok()),
             api_url: text(&entry["api_url"]),
             site: entry["site"].as_str().and_then(Site::new),
             joined_at: instant(&entry["joined_at"]).unwrap_or_default(),
@@ -40,7 +41,11 @@ pub fn roster_json(roster: &Roster) -> String {
             ("joined_at", instant(entry.joined_at)),
             ("lost_since", entry.lost_since.and_then(instant)),
         ];
-        (name.to_string(), object(fields))
+        let mut object = object(fields);
+        if let Some(port) = entry.port {
+            object["port"] = port.into();
+        }
+        (name.to_string(), object)
     };
     let removal = |(name, removal): (&MemberName, &Removal)| {
         let node_id = removal.node_id.map(|id| format!("{id:016x}"));

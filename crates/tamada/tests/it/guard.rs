@@ -291,6 +291,14 @@ fn a_leader_without_dcs_demotes_itself_and_disarms_its_guard() {
     cluster.wait_for_cluster(1);
 }
 
+fn assert_the_pause_cannot_end(cluster: &TestCluster, primary: usize) {
+    let cause = format!("PostgreSQL on {} answers as a primary", cluster.members[primary].name);
+    for command in [&["resume"][..], &["edit-config", "--force", "-s", "pause=null"]] {
+        let (output, code) = cluster.ctl(1 - primary, command);
+        assert!(code == Some(1) && output.contains(&cause), "{output}");
+    }
+}
+
 #[test]
 fn in_pause_and_after_a_clean_stop_there_is_nothing_to_guard() {
     let (mut cluster, leader, _) = pair(DcsKind::Etcd);
@@ -302,6 +310,9 @@ fn in_pause_and_after_a_clean_stop_there_is_nothing_to_guard() {
     cluster.kill_agent(leader);
     wait("the disarmed guard exits", || is_gone(guard).then_some(()));
     assert!(!shm_file.exists() && postmaster.is_some() && cluster.postmaster(leader) == postmaster);
+    assert_the_pause_cannot_end(&cluster, leader);
+    wait("the member key expires", || (!cluster.ctl(leader, &["list"]).0.contains("Leader")).then_some(()));
+    assert_the_pause_cannot_end(&cluster, leader);
 
     cluster.start(leader);
     wait_for_guard_state(&cluster, leader, "disarmed");

@@ -1,5 +1,5 @@
-//! Before a resume: looks for a primary without the leader lock, which the resume would demote, and for one
-//! without an agent, which it would leave running.
+//! Before any end of a pause: looks for a primary without the leader lock, which the resume would demote, and for
+//! one without an agent, which it would leave running.
 
 use std::time::Duration;
 
@@ -8,6 +8,7 @@ use serde_json::Value;
 use tamada_diagnose::Unfenced;
 use tamada_model::{Member, MemberName, Role};
 
+use super::agentless::{self, Answer};
 use crate::commands::reload::{loop_wait, ttl};
 use crate::context::{Context, Request};
 use crate::failure::Failure;
@@ -18,14 +19,27 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time to read a warning and to interrupt. A prompt would stop the scripts that resume.
 const UNFENCED_DELAY: Duration = Duration::from_secs(15);
 
-/// Warns of each such primary. A leader that was just renamed gets the lock when that of its former name expires, so it
-/// is waited for.
-pub async fn check(ctx: &mut Context, named: &mut NamedCluster) -> Result<(), Failure> {
+/// Refuses beside a server that has no agent and answers as a primary, unless the operator `insists`, and warns of the
+/// other cases. A leader that was just renamed gets the lock when that of its former name expires, so it is waited for.
+pub async fn check(ctx: &mut Context, named: &mut NamedCluster, insists: bool) -> Result<(), Failure> {
+    for (name, answer) in agentless::ask(ctx, &named.cluster).await {
+        let cause = format!("PostgreSQL on {name} answers as a primary, and no agent responds there to fence it");
+        match answer {
+            Answer::Primary if insists => ctx.console.print_error(&format!("Warning: {cause}")),
+            Answer::Primary => return Err(two_primaries(ctx, named, &cause)),
+            Answer::Refused(why) => ctx.console.print_error(&format!(
+                "Warning: PostgreSQL on {name} runs without an agent, and cannot be asked whether it is a primary: {why}"
+            )),
+            Answer::Standby | Answer::Silent => {}
+        }
+    }
     if let Some(unfenced) = Unfenced::find(&named.cluster, named.mode()) {
         ctx.console.print_error(&format!("Warning: {}", unfenced.warning()));
-        ctx.console.print_error(&format!("Resuming in {} s. Interrupt to stay paused", UNFENCED_DELAY.as_secs()));
-        follower::delay(UNFENCED_DELAY).await;
-        *named = ctx.read_again(named).await?;
+        if !insists {
+            ctx.console.print_error(&format!("Resuming in {} s. Interrupt to stay paused", UNFENCED_DELAY.as_secs()));
+            follower::delay(UNFENCED_DELAY).await;
+            *named = ctx.read_again(named).await?;
+        }
     }
     let cluster = &named.cluster;
     // A primary takes a free lock, unless it is ineligible.
@@ -41,6 +55,15 @@ pub async fn check(ctx: &mut Context, named: &mut NamedCluster) -> Result<(), Fa
         }
     }
     Ok(())
+}
+
+fn two_primaries(ctx: &Context, named: &NamedCluster, cause: &str) -> Failure {
+    let group = named.group.map(|group| format!(" --group {group}")).unwrap_or_default();
+    Failure::Command(format!("The cluster stays paused, because there could be two primaries: {cause}")).with_hints([
+        "start the agent there, stop PostgreSQL with pg_ctl and remove any virtual IP, or power off the host"
+            .to_owned(),
+        format!("to accept that risk, run: {} resume {}{group} --force", ctx.prog, named.scope),
+    ])
 }
 
 /// The key may be that of a former name, so the agent is asked too.

@@ -1,0 +1,122 @@
+//! Asks the PostgreSQL servers that have no agent whether they are primaries.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use hyper::Method;
+use tamada_config::secrets::{Name, role_login};
+use tamada_diagnose::secrets::in_dcs;
+use tamada_model::{Cluster, Credentials, Member, MemberName};
+use tamada_pg_client::{Client, ClientError, Host, Target};
+
+use crate::context::{Context, Request};
+
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+type Address = (String, u16);
+
+#[derive(PartialEq, Eq, Debug)]
+pub enum Answer {
+    Primary,
+    Standby,
+    /// The server runs, and admits none of this host's logins.
+    Refused(String),
+    Silent,
+}
+
+/// The answers by member, for those that are lost, or whose agent does not respond.
+pub async fn ask(ctx: &Context, cluster: &Cluster) -> Vec<(MemberName, Answer)> {
+    let local = ctx.local_config().with_secrets(in_dcs(ctx.local_config(), cluster));
+    let logins = [Name::Replication, Name::Superuser].map(|name| (name, role_login(&local, name)));
+    let mut logins: Vec<_> = logins.into_iter().filter(|(_, login)| login.username.is_some()).collect();
+    // Without the members' logins, libpq's defaults are tried, and only on members that are certainly lost.
+    let silent = if logins.is_empty() { BTreeSet::new() } else { silent_agents(ctx, cluster).await };
+    if logins.is_empty() {
+        logins.push((Name::Superuser, Credentials::default()));
+    }
+    let logins = &logins;
+    let servers = servers(cluster, &silent).into_iter();
+    join_all(servers.map(|(address, name)| async move { (name.clone(), answer(&address, logins).await) })).await
+}
+
+async fn silent_agents<'c>(ctx: &Context, cluster: &'c Cluster) -> BTreeSet<&'c MemberName> {
+    let request = || Request { method: Method::GET, path: "/patroni", body: None, timeout: TIMEOUT };
+    let calls = cluster.members.values().map(|member| ctx.call(member, request()));
+    let responses = cluster.members.keys().zip(join_all(calls).await);
+    responses.filter(|(_, response)| response.is_err()).map(|(name, _)| name).collect()
+}
+
+/// A server is known by its address, because a renamed member has two names for a while.
+fn servers<'c>(cluster: &'c Cluster, silent: &BTreeSet<&'c MemberName>) -> BTreeMap<Address, &'c MemberName> {
+    let known_ports: BTreeSet<_> =
+        cluster.members.values().filter_map(|member| member.address()).map(|(_, port)| port).collect();
+    let mut servers = BTreeMap::new();
+    for (name, entry) in cluster.lost_members() {
+        let ports = entry.port.map_or_else(|| known_ports.clone(), |port| BTreeSet::from([port]));
+        servers.extend(ports.into_iter().filter_map(|port| Some(((entry.host.clone()?, port), name))));
+    }
+    let address = |name: &MemberName| cluster.member(name).and_then(Member::address);
+    servers.extend(silent.iter().filter_map(|name| Some((address(name)?, *name))));
+    for managed in cluster.members.keys().filter(|name| !silent.contains(name)).filter_map(address) {
+        servers.remove(&managed);
+    }
+    servers
+}
+
+async fn answer(address: &Address, logins: &[(Name, Credentials)]) -> Answer {
+    let mut answer = Answer::Silent;
+    for (name, login) in logins {
+        match is_read_only(address, login, *name == Name::Replication).await {
+            Ok(true) => return Answer::Standby,
+            Ok(false) => return Answer::Primary,
+            Err(error @ (ClientError::ConnectionFailed { .. } | ClientError::Refused { .. })) => {
+                answer = Answer::Refused(error.to_string());
+            }
+            Err(_) => break,
+        }
+    }
+    answer
+}
+
+/// Every member admits a replication connection from the others, and that runs `SHOW`, but no SQL.
+async fn is_read_only((host, port): &Address, login: &Credentials, replication: bool) -> Result<bool, ClientError> {
+    let target = Target {
+        host: Host::new(host),
+        port: *port,
+        user: login.username.clone().unwrap_or_default(),
+        password: login.password.clone(),
+        database: "postgres".to_owned(),
+        application_name: "Patroni ctl".to_owned(),
+        options: "-c default_transaction_read_only=off".to_owned(),
+        replication,
+        timeout: Some(TIMEOUT),
+        ssl: login.options.clone(),
+        local: false,
+    };
+    Ok(Client::connect(&target).await?.query_row("SHOW transaction_read_only").await?.text(0) == "on")
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+    use tamada_wire::fixture;
+
+    use super::*;
+
+    #[test]
+    fn only_servers_without_a_responding_agent_are_asked() {
+        let key = |host: &str| json!({"conn_url": format!("postgres://{host}:5433/postgres")});
+        let lost = json!({"lost": {"host": "h4", "port": 1}, "older": {"host": "h5"}, "former": {"host": "h1"}});
+        let cluster = fixture::cluster(&[
+            ("members/new", key("h1")),
+            ("members/old", key("h1")),
+            ("members/dead", key("h2")),
+            ("roster", json!({"members": lost})),
+        ]);
+        let silent = ["old", "dead"].map(MemberName::new);
+        let asked = servers(&cluster, &silent.iter().collect());
+        let asked: Vec<_> = asked.iter().map(|((host, port), name)| format!("{name}={host}:{port}")).collect();
+        assert_eq!(asked, ["dead=h2:5433", "lost=h4:1", "older=h5:5433"]);
+    }
+}
