@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # What `make chaos` runs once everything is installed: all scenarios on whole clusters, one after the other, and the table
 # of what was done; then the longer tests of the virtual IP, a cluster with a member of Patroni, and a machine that its
-# watchdog resets. `SCENARIO=14` picks one scenario, and `SCENARIO=random` the random mode; docs/testing.md describes them.
+# watchdog resets. `SCENARIO=14` picks one scenario, `SCENARIO=random` the random mode, and `SCENARIO=life` the operations
+# that meet; docs/testing.md describes them.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/lib.sh
@@ -14,6 +15,13 @@ if [ "${SCENARIO:-}" = random ]; then
   export TAMADA_CHAOS_MINUTES=${MINUTES:-5} TAMADA_CHAOS_SYNC=${SYNC:-} TAMADA_CHAOS_STRICT=${STRICT:-} TAMADA_CHAOS_SEED=${SEED:-}
   export TAMADA_CHAOS_FAST=${FAST:-}
   exec cargo test --locked -p tamada --test it -- --exact chaos::random::random_faults --include-ignored --nocapture
+elif [ "${SCENARIO:-}" = life ]; then
+  find_postgres_majors
+  [ -n "${TAMADA_TEST_MAJORS:-}" ] || fail "A cluster's life needs PostgreSQL 15, 17 and 18."
+  find_new_pgbouncer
+  if [ -z "${TAMADA_TEST_NEW_PGBACKREST_BIN:-}" ]; then find_new_pgbackrest; fi
+  export TAMADA_CHAOS_SEED=${SEED:-} TAMADA_CHAOS_LIFE=${LIFE:-} TAMADA_CHAOS_JOBS=${JOBS:-}
+  exec cargo test --locked -p tamada --test it -- --exact chaos::life::every_pair_and_phase --include-ignored --nocapture
 elif [ -n "${SCENARIO:-}" ]; then
   filters=("$(printf 'scenario_%02d_' "$((10#$SCENARIO))")")
 else

@@ -15,6 +15,7 @@ mod client;
 mod full_disk;
 pub mod harness;
 mod history;
+mod life;
 mod partitions;
 mod processes;
 mod random;

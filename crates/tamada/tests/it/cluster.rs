@@ -5,7 +5,7 @@
 
 use std::ffi::OsStr;
 use std::fs;
-use std::io::{Read, Write};
+use std::io::{Read, Seek as _, SeekFrom, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::CommandExt;
@@ -266,7 +266,19 @@ impl TestCluster {
     }
 
     pub fn log(&self, index: usize) -> String {
-        fs::read_to_string(self.base.join(format!("{}.log", self.members[index].name))).unwrap_or_default()
+        fs::read_to_string(self.log_path(index)).unwrap_or_default()
+    }
+
+    pub fn log_path(&self, index: usize) -> PathBuf {
+        self.base.join(format!("{}.log", self.members[index].name))
+    }
+
+    /// What the member has logged since its log had this size.
+    pub fn log_from(&self, index: usize, size: u64) -> String {
+        let mut bytes = Vec::new();
+        let mut file = fs::File::open(self.log_path(index)).expect("the member was started");
+        file.seek(SeekFrom::Start(size)).and_then(|_| file.read_to_end(&mut bytes)).expect("the log is readable");
+        String::from_utf8_lossy(&bytes).into_owned()
     }
 
     pub fn log_file(&self, name: &str) -> fs::File {

@@ -14,7 +14,7 @@ mod fast_failover;
 mod hba;
 pub mod hosts;
 mod mixed_repository;
-mod pooler;
+pub mod pooler;
 mod restore;
 mod restored_roles;
 mod sites;

@@ -73,11 +73,24 @@ pub fn processes_in(home: &Path) -> Vec<TestProcess> {
     let home = home.canonicalize().unwrap_or_else(|_| home.to_owned());
     let is_inside =
         |pid: u32, what: &str| fs::read_link(format!("/proc/{pid}/{what}")).is_ok_and(|place| place.starts_with(&home));
-    let open = |pid: u32| {
-        // The pidfd is opened before the checks, in case the pid is reused.
-        let pidfd = pidfd_open(Pid::from_raw(i32::try_from(pid).ok()?)?, PidfdFlags::empty()).ok()?;
+    let select = |(pid, pidfd)| {
         let runs_test_binary = is_inside(pid, "exe");
         (runs_test_binary || is_inside(pid, "cwd")).then_some(TestProcess { pid, pidfd, runs_test_binary })
     };
-    all().filter(|pid| *pid != std::process::id()).filter_map(open).collect()
+    others().filter_map(select).collect()
+}
+
+/// The processes of the isolated machine that has this thread.
+pub fn sharing_network_with(thread: i32) -> Vec<TestProcess> {
+    let network = |process: String| fs::read_link(format!("/proc/{process}/ns/net")).ok();
+    let own = network(format!("self/task/{thread}")).expect("the machine's thread runs");
+    assert_ne!(Some(&own), network("self".to_owned()).as_ref(), "the machine has no network of its own");
+    let inside = others().filter(|(pid, _)| network(pid.to_string()).as_ref() == Some(&own));
+    inside.map(|(pid, pidfd)| TestProcess { pid, pidfd, runs_test_binary: false }).collect()
+}
+
+/// The pidfd is opened before any check, in case the pid is reused.
+fn others() -> impl Iterator<Item = (u32, OwnedFd)> {
+    let open = |pid: u32| Some((pid, pidfd_open(Pid::from_raw(i32::try_from(pid).ok()?)?, PidfdFlags::empty()).ok()?));
+    all().filter(|pid| *pid != std::process::id()).filter_map(open)
 }

@@ -41,6 +41,10 @@ impl Session {
         for (host, port) in wanted {
             config.host(host).port(*port);
         }
+        Self::connect(&config).await
+    }
+
+    pub async fn connect(config: &Config) -> Option<Self> {
         // `connect_timeout` covers only TCP. A frozen server accepts the connection and never responds.
         let (client, mut connection) = timeout(CONNECT_TIMEOUT * 4, config.connect(NoTls)).await.ok()?.ok()?;
         let was_warned = Arc::new(AtomicBool::new(false));

@@ -10,7 +10,7 @@ use crate::testbed::pgbouncer::Client;
 const WITNESS: usize = 2;
 const APP: usize = 3;
 const UNIT: &str = include_str!("../../../../../packaging/systemd/tamada-pgbouncer.service");
-const ADD: &str = "tamadactl pooler add main app1=10.0.0.4";
+pub const ADD: &str = "tamadactl pooler add main app1=10.0.0.4";
 const TLS: &str = "sslmode=verify-full sslrootcert=/etc/tamada/ca.crt";
 const FUNCTION: &str = "information_schema.tamada_pooler_lookup";
 /// The builds of PostgreSQL differ in the directory of their socket.
@@ -19,7 +19,7 @@ const PSQL: &str = "psql -AtXq -h /var/run/postgresql,/tmp";
 const SYSTEM: &str = "PATH=$PATH:/usr/sbin";
 
 /// The shell's settings for a PgBouncer with prepared statements.
-fn recent() -> Option<String> {
+pub fn recent() -> Option<String> {
     let directory = std::env::var("TAMADA_TEST_NEW_PGBOUNCER_BIN").ok();
     if directory.is_none() {
         tamada_testing::skip("TAMADA_TEST_NEW_PGBOUNCER_BIN is not set; make test sets it");
@@ -49,7 +49,7 @@ fn set_up(hosts: &mut Hosts, postgres: &str, pgbouncer: &str) -> String {
 }
 
 /// Runs the command of the packaged unit.
-fn start_pgbouncer(hosts: &Hosts, which: &str) -> Client {
+pub fn start_pgbouncer(hosts: &Hosts, which: &str) -> Client {
     let command = UNIT.lines().find_map(|line| line.strip_prefix("ExecStart=")).unwrap();
     let process = hosts.spawn(APP, &format!("{which}; exec {command}"), "pgbouncer");
     wait("PgBouncer listens", || hosts.run(APP, "ss -Hltn sport = 5432 | grep .").ok());

@@ -1,0 +1,331 @@
+//! The cluster of one life: its layouts, its creation, and what is done to its hosts.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use rustix::process::Signal;
+use tokio_postgres::Config;
+use tokio_postgres::config::TargetSessionAttrs;
+
+use super::clients::{self, Clients};
+use super::gate::Gate;
+use super::steps::Scene;
+use crate::chaos::session::{Session, Target};
+use crate::cluster::{pg_bin, wait};
+use crate::init::hosts::Hosts;
+use crate::init::pooler;
+use crate::processes::sharing_network_with;
+use crate::testbed::pgbouncer::Client;
+
+pub const TTL: Duration = Duration::from_secs(10);
+const PORT: u16 = 5432;
+/// The application host of [`Layout::Pooler`].
+const APP: usize = 3;
+
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub enum Layout {
+    Three,
+    /// Two databases and a witness.
+    Witness,
+    /// Two sites with two databases each, and a witness in a third.
+    Sites,
+    /// Three databases. The client writes through the pooler of an application host.
+    Pooler,
+    /// Three databases with a permanent logical slot and its consumer.
+    Slots,
+}
+
+impl Layout {
+    pub const ALL: [Self; 5] = [Self::Three, Self::Witness, Self::Sites, Self::Pooler, Self::Slots];
+
+    /// The databases come first.
+    pub fn names(self) -> &'static [&'static str] {
+        match self {
+            Self::Three | Self::Slots => &["db1", "db2", "db3"],
+            Self::Witness => &["db1", "db2", "witness"],
+            Self::Sites => &["db1", "db2", "db3", "db4", "witness"],
+            Self::Pooler => &["db1", "db2", "db3", "app1"],
+        }
+    }
+
+    pub fn databases(self) -> usize {
+        self.names().iter().filter(|name| name.starts_with("db")).count()
+    }
+
+    pub fn witness(self) -> Option<usize> {
+        self.names().iter().position(|name| *name == "witness")
+    }
+
+    pub fn voters(self) -> std::ops::Range<usize> {
+        0..self.databases() + usize::from(self.witness().is_some())
+    }
+
+    /// The cluster begins with the first. Only from version 17 does a consumer wait for the standbys.
+    pub fn majors(self) -> &'static [u32] {
+        if self == Self::Slots { &[17, 18] } else { &[15, 17, 18] }
+    }
+
+    fn init_arguments(self) -> &'static str {
+        match self {
+            Self::Three | Self::Pooler | Self::Slots => "db3=10.0.0.3",
+            Self::Witness => "--witness 10.0.0.3",
+            Self::Sites => {
+                "db3=10.0.0.3 db4=10.0.0.4 --witness 10.0.0.5 --site a=db1,db2 --site b=db3,db4 --site c=witness"
+            }
+        }
+    }
+}
+
+pub struct Life {
+    pub layout: Layout,
+    pub gate: Gate,
+    pub clients: Clients,
+    /// The hosts that are switched off.
+    pub off: BTreeSet<usize>,
+    /// The addresses of the rules that `hba add` has confirmed.
+    pub rules: Vec<String>,
+    /// The consumer of the logical slot must have every row from this time on.
+    pub consumed_since: Option<Instant>,
+    pub scene: Scene,
+    last_number: u32,
+    /// PgBouncer, or the consumer.
+    _service: Option<Client>,
+    pub hosts: Hosts,
+}
+
+impl Life {
+    pub fn begin(layout: Layout) -> Self {
+        let hosts = Hosts::new(layout.names().len());
+        let mut life = Self {
+            layout,
+            gate: Gate::new(&hosts.cluster.base.join("gate")),
+            clients: Clients::default(),
+            off: BTreeSet::new(),
+            rules: Vec::new(),
+            consumed_since: None,
+            scene: Scene::new(0),
+            last_number: 0,
+            _service: None,
+            hosts,
+        };
+        life.install_programs();
+        life.generate();
+        (0..layout.names().len()).for_each(|host| life.install(host, layout.majors()[0]));
+        let analysed = "create table analysed as select 1 as n; \
+            create statistics slow on (at_the_gate(n)) from analysed; analyze analysed";
+        let schema = format!("{}; {}; {analysed}", clients::SCHEMA, life.gate.sql_function());
+        life.await_followers();
+        life.on_primary(&schema);
+        life.start_clients();
+        life.settle();
+        life.hosts.cluster.note_setup();
+        life
+    }
+
+    pub fn base(&self) -> &Path {
+        &self.hosts.cluster.base
+    }
+
+    /// Puts `pg_upgrade` and pgBackRest behind the gate. Debian 12's pgBackRest suffices if nothing is upgraded.
+    fn install_programs(&self) {
+        let majors = PathBuf::from(std::env::var_os("TAMADA_TEST_MAJORS").expect("the caller has checked it"));
+        self.hosts.succeeds(0, "mkdir ../gate ../repository-0");
+        for major in self.layout.majors() {
+            let (real, own) = (majors.join(format!("{major}/bin")), self.base().join(format!("programs/{major}/bin")));
+            self.hosts.succeeds(0, &format!("mkdir -p {0} && ln -s {1}/* {0}", own.display(), real.display()));
+            self.hosts.succeeds(0, &self.gate.wrap(&real.join("pg_upgrade"), &own.join("pg_upgrade")));
+        }
+        let recent = std::env::var("TAMADA_TEST_NEW_PGBACKREST_BIN").map(|directory| format!("{directory}/pgbackrest"));
+        let pgbackrest = recent.unwrap_or_else(|_| self.hosts.succeeds(0, "command -v pgbackrest"));
+        self.hosts.succeeds(0, &self.gate.wrap(Path::new(pgbackrest.trim()), &self.base().join("pgbackrest")));
+    }
+
+    /// The timeouts allow for several clusters on few processors. The test's clients need no password.
+    fn generate(&self) {
+        let (arguments, base) = (self.layout.init_arguments(), self.base().display());
+        let init = format!("tamada init --name main db1=10.0.0.1 db2=10.0.0.2 {arguments}");
+        self.hosts.succeeds(0, &format!("{init} --backup-repo {base}/repository-0"));
+        if self.layout == Layout::Pooler {
+            self.hosts.succeeds(0, "tamada init client main app1=10.0.0.4 --pooler");
+        }
+        let parameters = if self.layout == Layout::Slots { "wal_level: logical, " } else { "" };
+        let client = self.hosts.cluster.testbed.address(self.hosts.cluster.client_host());
+        let edits = [
+            ("ttl: 3", format!("ttl: {}", TTL.as_secs())),
+            ("retry_timeout: 1", "retry_timeout: 4".to_owned()),
+            ("primary_stall_timeout: 10", "primary_stall_timeout: 60".to_owned()),
+            ("parameters: {", format!("parameters: {{shared_buffers: 16MB, {parameters}")),
+            ("pg_hba:\n", format!("pg_hba:\n        - host all all {client}/32 trust\n")),
+        ];
+        for name in &self.layout.names()[..self.layout.databases()] {
+            let file = self.hosts.home(0).join("main").join(name).join("tamada.yml");
+            let text = edits.iter().fold(fs::read_to_string(&file).expect("init wrote it"), |text, (old, new)| {
+                assert!(text.contains(old), "{old}");
+                text.replacen(old, new, 1)
+            });
+            fs::write(file, text).expect("the test directory is writable");
+        }
+    }
+
+    fn install(&mut self, host: usize, major: u32) {
+        let name = self.name(host);
+        self.hosts.succeeds(host, &format!("cp -r ../home-0/main/{name} ."));
+        let programs = format!("{}/programs/{major}/bin", self.base().display());
+        let install = self.hosts.install_command(host, name).replace(pg_bin().to_str().unwrap(), &programs);
+        let path = if name == "app1" { pooler::recent().expect("the pooler needs it") } else { String::new() };
+        self.hosts.succeeds(host, &format!("{path} {install}"));
+        self.hosts.start(host);
+    }
+
+    fn start_clients(&mut self) {
+        let (members, mut config) = (self.addresses(), Config::new());
+        config.user("app").password("secret").dbname("postgres").port(PORT).connect_timeout(Duration::from_secs(1));
+        let mut writer = self.hosts.cluster.client_host();
+        if self.layout == Layout::Pooler {
+            self._service = Some(pooler::start_pgbouncer(&self.hosts, &pooler::recent().expect("it is installed")));
+            self.hosts.succeeds(0, pooler::ADD);
+            config.host("127.0.0.1");
+            writer = APP;
+        } else {
+            config.target_session_attrs(TargetSessionAttrs::ReadWrite);
+            for (address, _) in &members {
+                config.host(address);
+            }
+        }
+        if self.layout == Layout::Slots {
+            self._service = Some(self.start_consumer());
+        }
+        self.hosts.cluster.testbed.machine(writer).start(self.clients.clone().write(config));
+        for member in 0..members.len() {
+            self.hosts.cluster.client_machine().start(self.clients.clone().probe(members.clone(), member));
+        }
+    }
+
+    fn start_consumer(&self) -> Client {
+        let slot = "slots.feed={type: logical, database: postgres, plugin: test_decoding}";
+        self.hosts.succeeds(0, &format!("tamadactl edit-config --force -s '{slot}'"));
+        let server = "host=10.0.0.1,10.0.0.2,10.0.0.3 user=postgres dbname=postgres target_session_attrs=read-write \
+            connect_timeout=2 tcp_user_timeout=5000";
+        let consume =
+            format!("{}/pg_recvlogical -d '{server}' -S feed --start -n -s 1 -F 1 -f changes", pg_bin().display());
+        let mut shell = self.hosts.cluster.command(Path::new("/bin/sh"));
+        shell
+            .args(["-c", &format!("while :; do {consume}; sleep 1; done")])
+            .stderr(self.hosts.cluster.log_file("consumer"));
+        Client(self.hosts.cluster.client_machine().spawn(shell).expect("there is a shell"))
+    }
+
+    pub fn name(&self, host: usize) -> &'static str {
+        self.layout.names()[host]
+    }
+
+    /// For names that must not repeat within a life.
+    pub fn next_number(&mut self) -> u32 {
+        self.last_number += 1;
+        self.last_number
+    }
+
+    pub fn addresses(&self) -> Vec<(String, u16)> {
+        (0..self.layout.databases()).map(|host| (self.hosts.cluster.testbed.address(host), PORT)).collect()
+    }
+
+    /// The values of all rows; `None` if the server does not answer.
+    pub fn query(&self, host: usize, sql: &str) -> Option<Vec<String>> {
+        let (members, sql) = (self.addresses(), sql.to_owned());
+        self.hosts.cluster.client_machine().block_on(async move {
+            clients::ask(&Session::open(&members, Target::Member(host), "").await?, &sql).await
+        })
+    }
+
+    /// Adds a line to `life.log`.
+    pub fn note(&self, text: impl std::fmt::Display) {
+        let now = tamada_net::clock::now().wall.utc();
+        writeln!(self.hosts.cluster.log_file("life"), "{now} {text}").expect("the test directory is writable");
+    }
+
+    /// The cluster's data is too large to keep for every failure of a run.
+    pub fn keep_logs(&self) -> PathBuf {
+        self.scene.runs.iter().for_each(|run| self.note(run));
+        for command in ["list", "why", "doctor"] {
+            self.note(self.ctl(command));
+        }
+        let kept = self.base().with_extension("logs");
+        let _ = self.hosts.run(0, &format!("mkdir {0} && cp ../*.log {0}", kept.display()));
+        kept
+    }
+
+    /// The host falls silent, and all its processes end at the same moment.
+    pub fn power_off(&mut self, host: usize) {
+        self.note(format_args!("{} is switched off", self.name(host)));
+        let cluster = &mut self.hosts.cluster;
+        let thread = cluster.testbed.machine(host).thread_id();
+        sharing_network_with(thread).iter().for_each(|process| process.signal(Signal::STOP));
+        (0..=cluster.client_host()).filter(|other| *other != host).for_each(|other| cluster.testbed.cut(host, other));
+        wait("the host's processes end", || {
+            let processes = sharing_network_with(thread);
+            for process in &processes {
+                let shm_file = process.shm_file();
+                process.signal(Signal::KILL);
+                let _ = shm_file.map(fs::remove_file);
+            }
+            processes.is_empty().then_some(())
+        });
+        cluster.kill_agent(host);
+        self.off.insert(host);
+    }
+
+    fn reconnect(&mut self, host: usize) {
+        let cluster = &self.hosts.cluster;
+        (0..=cluster.client_host())
+            .filter(|other| *other != host)
+            .for_each(|other| cluster.testbed.reconnect(host, other));
+        self.off.remove(&host);
+        self.note(format_args!("{} is switched on", self.name(host)));
+    }
+
+    pub fn power_on(&mut self) {
+        for host in self.off.clone() {
+            self.reconnect(host);
+            self.hosts.start(host);
+        }
+    }
+
+    /// A removed host gets a new disk, and joins again.
+    pub fn rejoin(&mut self, host: usize) {
+        let (name, major) = (self.name(host), self.major());
+        self.power_off(host);
+        self.reconnect(host);
+        let data = self.hosts.cluster.data_dir(host);
+        self.hosts.succeeds(host, &format!("rm -rf etc postgresql tamada {name} {0} {0}.*", data.display()));
+        self.hosts.succeeds(0, &format!("tamada init replace main {name}"));
+        self.install(host, major);
+    }
+
+    /// All voters but the primary's lose their store, and the operator follows "Recover from a lost majority".
+    pub fn recover_store(&mut self) {
+        let (survivor, voters) = (self.scene.primary, self.layout.voters());
+        voters.clone().for_each(|host| self.power_off(host));
+        self.gate.open();
+        self.reconnect(survivor);
+        self.note(self.hosts.succeeds(survivor, "printf 'main\\nYes I am aware\\n' | tamadactl store recover"));
+        self.hosts.start(survivor);
+        let others = voters.filter(|host| *host != survivor);
+        others.clone().for_each(|host| drop(self.hosts.succeeds(host, "rm -r */main/raft")));
+        self.power_on();
+        for host in others.filter(|host| !self.scene.leaving.contains(host)) {
+            let node = format!("{}:2222", self.hosts.cluster.testbed.address(host));
+            let promote = format!("tamadactl store promote {node}; tamadactl store status | grep '{node}.*Voter'");
+            self.until(&format!("{node} votes again"), || self.hosts.run(survivor, &promote));
+        }
+    }
+
+    /// The output of a short command, whatever its exit code.
+    pub fn ctl(&self, arguments: &str) -> String {
+        self.hosts
+            .run(self.scene.operator, &format!("timeout 100 tamadactl {arguments}"))
+            .unwrap_or_else(|output| output)
+    }
+}
