@@ -664,7 +664,7 @@ impl Agent {
         }
         if self.published.member_write != MemberWrite::Idle {
             self.published.member_write = MemberWrite::InFlightOutdated;
-        } else if let Some(record) = self.member_record() {
+        } else if let Some(record) = self.judged_member_record(now) {
             self.stage = Stage::PublishingMember;
             self.write_member_key(Box::new(record), now, effects);
         }

@@ -6,7 +6,7 @@ use std::sync::{Arc, LazyLock};
 
 use crate::{
     Document, Duplicate, Loss, Lsn, Member, MemberName, Mono, Pitr, ReferenceHistory, ReportedWal, Role, Roster,
-    ShutdownPosition, Site, SystemId, Timeline, Wall,
+    Settings, ShutdownPosition, Site, SynchronousMode, SystemId, Timeline, Wall,
 };
 
 /// The version of a key in the DCS (in etcd, `mod_revision`). It is compared for equality only: a conditional write
@@ -122,6 +122,15 @@ impl Cluster {
             return Err(OutdatedSync);
         }
         Ok(self.sync.as_ref().map_or(&*EMPTY, |sync| &sync.value))
+    }
+
+    /// `/sync`, if it applies to the leader race. If `/config` is missing, every member applies it; members that disagree
+    /// about the mode could otherwise defer to each other forever.
+    pub fn sync_for_race(&self, settings: &Settings) -> Option<&SyncState> {
+        let sync = &self.sync.as_ref()?.value;
+        let may_be_on = settings.synchronous_mode != SynchronousMode::Off || self.config.is_none();
+        // A leader on a quorum failsafe lease may not know that the mode has changed.
+        (sync.binds_voters || may_be_on && settings.standby_cluster.is_none() && sync.leader.is_some()).then_some(sync)
     }
 
     /// The cluster's system identifier; `None` before the bootstrap has finished, and when the key is malformed.
@@ -307,6 +316,12 @@ impl SyncState {
     /// Whether `name` is a synchronous standby or the key's leader, and so may have every acknowledged commit.
     pub fn includes(&self, name: &MemberName) -> bool {
         self.lists(name) || self.leader.as_ref() == Some(name)
+    }
+
+    /// How many other members of the key must not be ahead of a candidate under quorum commit. A candidate that is not
+    /// in the key cannot count itself, and needs one more.
+    pub fn votes_needed(&self, candidate: &MemberName) -> usize {
+        self.quorum as usize + usize::from(!self.includes(candidate))
     }
 
     /// Whether a listed member needs votes to become the leader. This can differ from the configuration for a moment

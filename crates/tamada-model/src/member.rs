@@ -46,10 +46,14 @@ pub struct Member {
     pub stuck: Option<String>,
     /// What makes no progress on a stalled member. Patroni ignores this field.
     pub stalled: Option<String>,
+    /// What its data is worth. Patroni and releases up to 0.3.0 publish none, so read [`crate::Cluster::data_state`].
+    pub data: Option<crate::DataState>,
     /// The member knows the `pitr` key, and has a `backup` section.
     pub supports_pitr: bool,
     /// The point-in-time recovery for which the member has stopped PostgreSQL.
     pub stopped_for_pitr: Option<u64>,
+    /// With `stopped_for_pitr`: the member has all WAL up to here.
+    pub stopped_at: Option<crate::WalPoint>,
     /// The member knows the `upgrade` key.
     pub supports_upgrade: bool,
     /// The member runs with `fast_failover`, on a DCS that supports it.

@@ -102,9 +102,17 @@ impl PitrPhase {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum PitrRequest {
     Start(Box<PitrStart>),
-    Promote { id: u64 },
-    Retry { id: u64 },
-    Abort { id: u64 },
+    Promote {
+        id: u64,
+    },
+    Retry {
+        id: u64,
+    },
+    /// The operator accepts the loss of what `member` lacks, and promotes it if the leader race has no winner.
+    Abort {
+        id: u64,
+        member: Option<MemberName>,
+    },
 }
 
 /// A request for a new recovery, whose plan has been checked against the backup repository.

@@ -406,6 +406,14 @@ impl Live {
         self.standby()?.stuck.as_ref()
     }
 
+    /// A primary's current timeline; for a standby, that of `IDENTIFY_SYSTEM` or else of its WAL receiver.
+    pub fn timeline(&self) -> Option<Timeline> {
+        match &self.recovery {
+            RecoveryStatus::Primary { timeline, .. } => Some(*timeline),
+            RecoveryStatus::Standby(standby) => standby.timeline.or_else(|| standby.receiver.as_ref()?.timeline),
+        }
+    }
+
     pub fn is_streaming(&self) -> bool {
         self.replication_state() == Some("streaming")
     }

@@ -117,7 +117,10 @@ fn parse(fields: &Document) -> Result<Action, String> {
         }),
         Some("promote") => Ok(Action::Other(PitrRequest::Promote { id: id()? })),
         Some("retry") => Ok(Action::Other(PitrRequest::Retry { id: id()? })),
-        Some("abort") => Ok(Action::Other(PitrRequest::Abort { id: id()? })),
+        Some("abort") => {
+            let member = field(fields, "member", "a string", Value::as_str)?.map(Into::into);
+            Ok(Action::Other(PitrRequest::Abort { id: id()?, member }))
+        }
         Some(_) | None => Err("action must be start, promote, retry or abort".to_owned()),
     }
 }

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use tamada_model::{Code, Diagnosis, Member, Now, Report, Severity, rough_duration};
 
-use crate::rules::catch_up;
 use crate::rules::explain::diagnose;
+use crate::rules::{catch_up, data};
 use crate::types::decision::Note;
 
 use super::{Agent, Effect, report};
@@ -82,11 +82,23 @@ impl Agent {
         })
     }
 
+    /// The member record at the end of an HA cycle, with what the data is worth now.
+    pub(super) fn judged_member_record(&self, now: Now) -> Option<Member> {
+        let view = self.view(self.observed.as_deref()?, now);
+        let record = self.member_record()?;
+        let data = view.cluster().map(|cluster| data::published_state(&view, cluster, self.status.reason.as_ref()));
+        let stopped_at = record.stopped_for_pitr.and_then(|_| data::stopped_at(&view));
+        Some(Member { data: data.or(record.data), stopped_at, ..record })
+    }
+
     pub(super) fn member_record(&self) -> Option<Member> {
         let seen = self.observed.as_ref()?;
         let mut record = report::member(&self.setup, &self.state, seen, &self.job_view());
         let reason = self.status.reason.as_ref();
         let obstacle = reason.and_then(|reason| catch_up::obstacle(reason, &seen.postgres, &self.setup.settings));
+        if let Some((last, _)) = &self.published.member {
+            (record.data, record.stopped_at) = (last.data, record.stopped_for_pitr.and(last.stopped_at));
+        }
         record.stuck = record.stuck.or(obstacle.map(|(_, cause)| cause));
         if self.dcs.last_read.as_ref().is_some_and(|read| read.cluster.removal(&self.setup.me.name).is_some()) {
             record.tags.0.insert("nosync".to_owned(), true.into());

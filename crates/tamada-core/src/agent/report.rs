@@ -180,6 +180,7 @@ impl Setup {
             pause: self.settings.pause,
             supports_quorum_failsafe: self.settings.failsafe_mode == FailsafeMode::Quorum,
             supports_pitr: self.me.has_backups,
+            data: Some(tamada_model::DataState::Unknown),
             supports_upgrade: true,
             supports_fast_failover: self.settings.fast_failover,
             supports_switchback: self.settings.switchback_target().is_some(),

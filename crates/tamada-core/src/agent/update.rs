@@ -47,6 +47,7 @@ impl Agent {
         self.track_replay_progress(cluster, now.mono);
         self.invalidate_outdated_rewind(cluster, now);
         self.state.pitr.stopped_for.take_if(|_| cluster.active_pitr().is_none());
+        self.state.pitr.last_position.take_if(|_| !stops_members(cluster));
         self.state.upgrade.observe(cluster.upgrade.as_ref().map(|key| &key.value), now.mono);
         self.track_bootstrap(cluster, now.mono);
         self.state.divergence.was_standby_cluster |= self.setup.settings.standby_cluster.is_some();
@@ -130,6 +131,11 @@ impl Agent {
         }
         if let Some(live) = postgres.probe.live() {
             self.state.postgres.wal = Some(live.wal_position());
+            if let Some(timeline) = live.timeline()
+                && self.dcs.last_read.as_ref().is_some_and(|read| stops_members(&read.cluster))
+            {
+                self.state.pitr.last_position = Some((timeline, live.wal_position()).into());
+            }
             let told = self.cluster().map(|cluster| cluster.status.optime);
             let has_all = live.is_streaming() && told.is_some_and(|told| live.wal_position() >= told);
             // The leader has all WAL by definition.
@@ -544,6 +550,11 @@ impl Agent {
             }
         }
     }
+}
+
+/// From then on, only the restore changes a member's data.
+fn stops_members(cluster: &Cluster) -> bool {
+    cluster.active_pitr().is_some_and(|key| key.value.phase != tamada_model::PitrPhase::Archiving)
 }
 
 fn sync_write_warning(outcome: &WriteOutcome) -> Option<Note> {

@@ -46,6 +46,8 @@ pub struct Fixture {
     pub job: JobView,
     /// When this member's lease was requested; `None` if it holds none.
     pub lease: Option<Mono>,
+    /// See [`super::query`].
+    pub query: Option<String>,
 }
 
 /// The time at which every case starts: 12:26:40 UTC, an hour and a half after boot.
@@ -95,6 +97,7 @@ impl Default for Fixture {
             state: AgentState::default(),
             job: JobView::Idle,
             lease: None,
+            query: None,
         }
     }
 }
@@ -187,6 +190,7 @@ impl Fixture {
             ("state", "") => parse::state(&mut tokens, &mut self.state, self.now),
             ("pitr", "") => super::pitr::parse(&mut tokens, self),
             ("upgrade", "") => super::upgrade::parse(rest, self),
+            ("show", "") => self.query = Some(rest.to_owned()),
             ("marker", "") => self.facts.upgrade = Some(super::upgrade::marker(rest)),
             ("job", "") => self.job = parse::job(&mut tokens, self.now),
             _ => panic!("do not understand: {line}"),
@@ -354,6 +358,9 @@ impl Fixture {
                 state: &self.state,
                 now: self.now,
             };
+            if let Some(query) = &self.query {
+                return vec![super::query::answer(query, &view, &self.cluster)];
+            }
             match decide(&view) {
                 Step::Gather(facts) => match self.answer(&facts, &mut seen.gathered) {
                     Ok(()) => {}

@@ -13,6 +13,7 @@ pub mod fixture;
 pub mod parse;
 mod parse_postgres;
 pub mod pitr;
+mod query;
 mod render;
 mod scenario;
 mod tokens;
@@ -70,6 +71,35 @@ fn every_code_has_a_manual_entry_and_a_case() {
     assert_eq!(codes().filter(|code| !documented.contains(&code.text())).collect::<Vec<_>>(), [], "not in the manual");
     assert_eq!(documented.len(), Code::ALL.len(), "the manual has a code twice, or one that does not exist");
     assert_eq!(codes().filter(|code| needs_case(code) && !is_produced(code)).collect::<Vec<_>>(), [], "in no case");
+}
+
+/// A member with the data of a former major version may return during any later operation.
+#[test]
+fn no_agent_exits_because_it_has_missed_an_upgrade() {
+    let recoveries =
+        ["archiving", "stopping", "restoring", "at target", "confirmed", "promoting", "completed", "failed"];
+    let recoveries = recoveries.iter().chain(&["aborted"]).map(|phase| format!("pitr: a {phase}"));
+    let upgrades = ["checking", "checked", "stopping", "upgrading", "linking", "aborted", "committed", "starting"];
+    let later = ["finishing", "completed", "finalized", "stopping for rollback", "rolling back", "rolled back"];
+    let upgrades = upgrades.iter().chain(&later).map(|phase| format!("upgrade: {phase}"));
+    let missed = tamada_model::SystemId::parse("7000000000000000009").expect("a system ID");
+    for operation in recoveries.chain(upgrades) {
+        for me in ["me d: down", "me d: standby", "me d: primary", "me d: down unfinished restore", "me b: down"] {
+            for line in ["leader: a", "leader: none", "settings: paused"] {
+                let mut fixture = Fixture::default();
+                [me, "member a: primary", line, "upgrade: finalized", &operation]
+                    .iter()
+                    .for_each(|it| fixture.apply(it));
+                fixture.cluster.upgrade.as_mut().expect("it was set").value.retired.push(missed);
+                let tamada_model::DataDir::DataDirInfo(present) = &mut fixture.facts.data else { panic!("no data") };
+                present.system_id = Some(missed);
+                let output = fixture.run().join("\n");
+                let is_wrong =
+                    ["Exit", "ForeignSystemId", "Acquire", "action: start"].iter().any(|it| output.contains(it));
+                assert!(!is_wrong, "{me}; {line}; {operation}:\n{output}");
+            }
+        }
+    }
 }
 
 fn run_decision_case(question: &[&str]) -> Vec<String> {

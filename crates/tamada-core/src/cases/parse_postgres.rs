@@ -561,6 +561,10 @@ fn position(tokens: &mut Tokens<'_>, record: &mut Member, status: &mut PeerStatu
 fn member_fields(tokens: &mut Tokens<'_>, record: &mut Member) -> bool {
     if tokens.eat("stopped") {
         record.state = Some("stopped".into());
+    } else if tokens.eat("data") {
+        record.data = tamada_model::DataState::ALL.into_iter().find(|state| tokens.eat(state.text()));
+    } else if tokens.eat("ends on tl") {
+        record.stopped_at = Some((tokens.timeline(), tokens.lsn()).into());
     } else if tokens.eat("role") {
         record.role = Some(tokens.role());
     } else if tokens.eat("without address") {

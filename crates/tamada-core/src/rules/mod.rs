@@ -2,6 +2,7 @@
 
 pub mod bootstrap;
 pub mod catch_up;
+pub mod data;
 pub mod divergence;
 pub mod explain;
 pub mod failsafe;

@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use tamada_model::{Cluster, DataDir, DataDirInfo, Overdue, Pitr, Probe, UpgradePhase, Versioned};
+use tamada_model::{Cluster, DataDir, DataDirInfo, DataState, Overdue, Pitr, Probe, UpgradePhase, Versioned};
 
-use crate::rules::{bootstrap, stall, upgrade};
+use crate::rules::{bootstrap, data, stall, upgrade};
 use crate::types::state::{Bootstrap, Demotion};
 use crate::types::view::{ActiveJob, DcsRead, JobView, View};
 
@@ -130,14 +130,29 @@ pub(super) fn regular_situation<'v>(view: &View<'v>) -> Situation<'v> {
     if let Some(key) = cluster.active_pitr() {
         return Situation::Pitr { cluster, key };
     }
-    let data = &view.observed.postgres.data;
-    if matches!(data, DataDir::DataDirInfo(present) if bootstrap::continues_with_data(view, cluster, present)) {
-        return Situation::BootstrapWithData { cluster };
+    usual_situation(view, cluster)
+}
+
+/// Classifies by what the data is worth. An operation that leaves a decision to the ordinary rules comes here too, so
+/// that data which an earlier one has left behind is never taken for another cluster's.
+pub(super) fn usual_situation<'v>(view: &View<'v>, cluster: &'v Arc<Cluster>) -> Situation<'v> {
+    use DataState as D;
+    match data::state(view, cluster) {
+        D::Retired | D::MissedUpgrade => Situation::Upgrade { cluster },
+        _ if view.present().is_some_and(|present| bootstrap::continues_with_data(view, cluster, present)) => {
+            Situation::BootstrapWithData { cluster }
+        }
+        D::Restoring => Situation::UnfinishedRestore { cluster },
+        D::Current
+        | D::Behind
+        | D::Stuck
+        | D::PredatesRecovery
+        | D::Upgrading
+        | D::Reserve
+        | D::Foreign
+        | D::Absent
+        | D::Unknown => idle_situation(view, cluster),
     }
-    if view.has_unfinished_restore() {
-        return Situation::UnfinishedRestore { cluster };
-    }
-    idle_situation(view, cluster)
 }
 
 /// With no job or operation in progress, classifies by the data directory, then by PostgreSQL, then by the lock.

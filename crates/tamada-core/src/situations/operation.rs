@@ -12,7 +12,7 @@ use crate::types::state::DemotionMode;
 use crate::types::view::View;
 
 use super::busy::{Renewal, renew};
-use super::classify::idle_situation;
+use super::classify::usual_situation;
 
 /// The next step towards a stopped PostgreSQL and a released lock; `None` when both hold.
 pub fn stop(view: &View<'_>, operation: &str, reason: Reason) -> Option<Step> {
@@ -86,5 +86,5 @@ pub fn unless_eligible(view: &View<'_>, cluster: &Cluster, wait: fn(Ineligible) 
 
 /// The decision that this member would make without the operation.
 pub fn as_usual(view: &View<'_>, cluster: &Arc<Cluster>) -> Step {
-    super::dispatch(view, idle_situation(view, cluster))
+    super::dispatch(view, usual_situation(view, cluster))
 }

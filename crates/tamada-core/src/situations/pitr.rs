@@ -7,10 +7,11 @@
 use std::sync::Arc;
 
 use tamada_model::{
-    Cluster, CompletedPitr, Job, JobEnd, Live, Operation, Pitr, PitrJob, PitrPhase, RecoveryPoint, Role, Versioned,
+    Cluster, CompletedPitr, ControlState, DataState, Job, JobEnd, Live, Operation, Pitr, PitrJob, PitrPhase,
+    RecoveryPoint, Role, Versioned, WalPoint,
 };
 
-use crate::rules::pitr;
+use crate::rules::{data, pitr};
 use crate::types::decision::{Decision, Housekeeping, Reason, Step, Verdict};
 use crate::types::pitr::PitrStatus;
 use crate::types::state::{CheckpointAfterPromote, DemotionMode, StateUpdate};
@@ -68,7 +69,7 @@ fn archiving(view: &View<'_>, cluster: &Arc<Cluster>, key: &Key) -> Step {
         return abort("the leader was lost before its last WAL was archived".into());
     }
     if !view.has_lock() || view.settings.pause || !view.live().is_some_and(Live::is_primary) {
-        return if view.has_unfinished_restore() { unfinished_restore(view, cluster) } else { as_usual(view, cluster) };
+        return as_usual(view, cluster);
     }
     keep_lock(view).unwrap_or_else(|| match job_end(view, key) {
         Some(JobEnd::Done) => enter(key, key.value.in_phase(PitrPhase::Stopping)).into(),
@@ -84,7 +85,8 @@ fn stopping(view: &View<'_>, cluster: &Cluster, key: &Key) -> Step {
     if key.value.member != view.me.name {
         return stay_stopped(view, key);
     }
-    stop(view).or_else(|| obstacle(view, cluster, &key.value)).unwrap_or_else(|| {
+    let first = stop(view).or_else(|| obstacle(view, cluster, &key.value));
+    first.or_else(|| list_complete_standbys(view, cluster)).unwrap_or_else(|| {
         let mut next = key.value.in_phase(PitrPhase::Restoring);
         next.overwritten.retain(|member| *member != view.me.name);
         next.overwritten.push(view.me.name.clone());
@@ -92,6 +94,17 @@ fn stopping(view: &View<'_>, cluster: &Cluster, key: &Key) -> Step {
         next.last_timeline = cluster.latest_timeline().unwrap_or(next.last_timeline).max(next.last_timeline);
         enter(key, next).update(StateUpdate::StoppedForPitr(None)).into()
     })
+}
+
+/// Before the former leader overwrites its data, it makes the members that have all its WAL electable. An abort would
+/// otherwise find no leader if commits had not waited for them.
+fn list_complete_standbys(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
+    let control = view.present()?.control.as_ref().filter(|control| control.state == ControlState::ShutDown)?;
+    let end = WalPoint { timeline: control.timeline()?, lsn: control.checkpoint };
+    let sync = cluster.sync_with_complete_standbys(&view.me.name, end, view.settings)?;
+    let write = Housekeeping::SetSync { sync, expected_version: cluster.sync.as_ref().map(|key| key.version.clone()) };
+    let step = decision(Verdict::Stay, PitrStatus::Entering(PitrPhase::Restoring)).with_task(write);
+    (data::state(view, cluster) == DataState::Current).then(|| step.into())
 }
 
 /// Stops PostgreSQL, and then publishes that in the member key.
@@ -180,10 +193,10 @@ fn promoting(view: &View<'_>, cluster: &Arc<Cluster>, key: &Key) -> Step {
         }
     }
     if view.has_lock() {
-        return complete(view, cluster, key).unwrap_or_else(|| as_usual(view, cluster));
+        return complete(view, cluster, key).unwrap_or_else(|| lead(view, cluster));
     }
     match cluster.leader_name() {
-        None if view.is_primary() || !view.is_running() => as_usual(view, cluster),
+        None if view.is_primary() || !view.is_running() => lead(view, cluster),
         Some(_) if view.is_primary() || view.is_promoting() => {
             decision(Verdict::Demote(DemotionMode::ImmediateNoLock), PitrStatus::Stopping).into()
         }
@@ -191,6 +204,11 @@ fn promoting(view: &View<'_>, cluster: &Arc<Cluster>, key: &Key) -> Step {
             Decision::new(Verdict::Acquire, Reason::LockIsFree).update(StateUpdate::PotentialLoss(None)).into()
         }),
     }
+}
+
+/// The ordinary rules, which otherwise never start an unfinished restore.
+fn lead(view: &View<'_>, cluster: &Arc<Cluster>) -> Step {
+    super::dispatch(view, super::classify::idle_situation(view, cluster))
 }
 
 /// Lets the other members return once the restored primary has published its timeline; `None` until then.

@@ -1,6 +1,6 @@
 //! What the agent remembers during a point-in-time recovery, and the reasons for its decisions.
 
-use tamada_model::{JobEnd, KeyVersion, MemberName, PitrPhase};
+use tamada_model::{JobEnd, KeyVersion, MemberName, PitrPhase, WalPoint};
 
 use crate::types::decision::Ineligible;
 
@@ -9,6 +9,8 @@ use crate::types::decision::Ineligible;
 pub struct PitrState {
     /// The recovery for which this member has stopped PostgreSQL. It is published in the member key.
     pub stopped_for: Option<u64>,
+    /// The position that PostgreSQL last reported since the recovery began to stop the members.
+    pub last_position: Option<WalPoint>,
     /// The version of the `pitr` key for which the last job was started. The job is obsolete once the key changes.
     pub job_for: Option<KeyVersion>,
     /// How that job ended.

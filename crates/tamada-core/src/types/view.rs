@@ -161,16 +161,9 @@ impl<'a> View<'a> {
         self.live().map(Live::wal_position).filter(|lsn| !lsn.is_zero())
     }
 
-    /// The local timeline: a primary's current one; for a standby, that of `IDENTIFY_SYSTEM` or else of its WAL
-    /// receiver.
+    /// See [`Live::timeline`].
     pub fn timeline(&self) -> Option<Timeline> {
-        let live = self.live()?;
-        match &live.recovery {
-            tamada_model::RecoveryStatus::Primary { timeline, .. } => Some(*timeline),
-            tamada_model::RecoveryStatus::Standby(standby) => {
-                standby.timeline.or_else(|| standby.receiver.as_ref().and_then(|receiver| receiver.timeline))
-            }
-        }
+        self.live()?.timeline()
     }
 
     /// Whether the running primary has led under this name before the member was renamed.

@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 use tamada_model::document::{scalar_text, truthy};
 use tamada_model::{
-    AgentId, ChangedValue, Discarded, Document, Lsn, Member, PendingRestart, RestartConditions, Role, ScheduledRestart,
-    Site, Tags, Timeline,
+    AgentId, ChangedValue, DataState, Discarded, Document, Lsn, Member, PendingRestart, RestartConditions, Role,
+    ScheduledRestart, Site, Tags, Timeline, WalPoint,
 };
 
 use super::values::{fingerprint_object, lsn, parse_fingerprint, parse_timeline};
@@ -43,6 +43,8 @@ fn read_field(member: &mut Member, key: &str, value: Value) {
         "origin" => member.fingerprint = parse_fingerprint(&value),
         "pitr" => member.supports_pitr = truthy(&value),
         "stopped_for_pitr" => member.stopped_for_pitr = value.as_u64(),
+        "stopped_at" => member.stopped_at = parse_point(&value),
+        "data" => member.data = value.as_str().and_then(DataState::parse),
         "upgrade" => member.supports_upgrade = truthy(&value),
         "fast_failover" => member.supports_fast_failover = truthy(&value),
         "switchback" => member.supports_switchback = truthy(&value),
@@ -132,12 +134,22 @@ fn put_member(member: &Member, fields: &mut ObjectWriter) {
     fields.put_some("origin", member.fingerprint.map(fingerprint_object));
     fields.put_flag("pitr", member.supports_pitr);
     fields.put_some("stopped_for_pitr", member.stopped_for_pitr);
+    fields.put_some("stopped_at", member.stopped_at.map(point_object));
+    fields.put_some("data", member.data.map(DataState::text));
     fields.put_flag("upgrade", member.supports_upgrade);
     fields.put_flag("fast_failover", member.supports_fast_failover);
     fields.put_flag("switchback", member.supports_switchback);
     fields.put_flag("held_slots", member.supports_held_slots);
     fields.put_some("outdated_sync", member.outdated_sync.as_ref().map(tamada_model::KeyVersion::as_str));
     fields.put_some("agent", member.agent.map(|agent| agent.to_string()).as_deref());
+}
+
+fn point_object(point: WalPoint) -> Value {
+    json!({"timeline": point.timeline.number(), "lsn": point.lsn.bytes()})
+}
+
+fn parse_point(value: &Value) -> Option<WalPoint> {
+    Some(WalPoint { timeline: parse_timeline(value.get("timeline")?)?, lsn: lsn(value.get("lsn")?)? })
 }
 
 /// The `discarded` field of the member key and the status document.

@@ -124,8 +124,8 @@ fn awaits_first_leader(view: &View<'_>) -> bool {
 }
 
 fn running_member_with_data<'a>(view: &View<'a>) -> Option<&'a MemberName> {
-    let mut others = view.cluster()?.members.iter().filter(|(name, _)| **name != view.me.name);
-    others.find(|(_, member)| member.role.is_some_and(|role| role != Role::Uninitialized)).map(|(name, _)| name)
+    let cluster = view.cluster()?;
+    cluster.members.keys().find(|name| **name != view.me.name && cluster.data_state(name).can_be_promoted())
 }
 
 /// A member that has just begun a bootstrap shows it in its key only after a cycle.

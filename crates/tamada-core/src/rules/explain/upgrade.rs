@@ -1,5 +1,8 @@
 //! Explanations for a major upgrade.
 
+use tamada_model::DataState;
+
+use crate::rules::data;
 use crate::types::decision::Reason;
 use crate::types::upgrade::UpgradeStatus as U;
 use crate::types::view::View;
@@ -11,6 +14,13 @@ pub(super) fn explain(reason: &Reason, view: &View<'_>) -> Option<Text> {
     let Reason::Upgrade(status) = reason else { return None };
     let command = format!("tamadactl upgrade {}", view.me.scope);
     Some(match status {
+        U::Reserve
+            if let Some(cluster) = view.cluster()
+                && data::state(view, cluster) != DataState::Reserve =>
+        {
+            why("this member is the reserve, but no longer has the data from before the upgrade")
+                .hint(format!("let it join with: {command} --finalize"))
+        }
         U::Reserve => why("this member keeps the data from before the upgrade, as the way back")
             .hint(format!("let it join with: {command} --finalize; or go back with: {command} --rollback")),
         U::ReserveLost => why("only the reserve has the old version's data, and it may have accepted commits")

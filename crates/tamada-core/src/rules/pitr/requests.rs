@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use tamada_model::{Action, Cluster, MemberName, Pitr, PitrPhase, PitrRequest, PitrStart, Role, Settings};
+use tamada_model::{Action, Cluster, MemberName, NoWayBack, Pitr, PitrPhase, PitrRequest, PitrStart, Settings};
 
 /// Why a request is refused. Nothing has been changed.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -21,9 +21,7 @@ pub enum PitrRefusal {
     WrongPhase(PitrPhase),
     /// The request names a recovery that is not the active one.
     NotActive(u64),
-    /// The restored member may already accept writes.
-    BeingPromoted(MemberName),
-    NoDataToReturnTo(MemberName),
+    NoWayBack(NoWayBack),
 }
 
 impl fmt::Display for PitrRefusal {
@@ -56,21 +54,11 @@ impl fmt::Display for PitrRefusal {
             }
             Self::WrongPhase(phase) => write!(
                 f,
-                "a point-in-time recovery is in phase \"{}\"; follow it with --resume, or end it with --abort",
+                "a point-in-time recovery is in phase \"{}\"; --resume follows it, and shows the choices",
                 phase.text()
             ),
             Self::NotActive(id) => write!(f, "point-in-time recovery {id} has ended or was replaced"),
-            Self::BeingPromoted(member) => {
-                write!(
-                    f,
-                    "{member} is being promoted and may have accepted writes; use --resume, or start a new recovery"
-                )
-            }
-            Self::NoDataToReturnTo(member) => write!(
-                f,
-                "the data of {member} is overwritten, and no other member has data and may lead; start one, or choose \
-                 another target"
-            ),
+            Self::NoWayBack(obstacle) => write!(f, "the recovery cannot be aborted: {obstacle}; {}", obstacle.remedy()),
         }
     }
 }
@@ -95,7 +83,7 @@ pub fn next_pitr(request: &PitrRequest, cluster: &Cluster, settings: &Settings) 
         PitrRequest::Start(request) => start(request, cluster, settings),
         PitrRequest::Promote { id } => advance(*id, PitrPhase::AtTarget, PitrPhase::Confirmed),
         PitrRequest::Retry { id } => advance(*id, PitrPhase::Failed, PitrPhase::Stopping),
-        PitrRequest::Abort { id } => abort(active(*id)?, cluster),
+        PitrRequest::Abort { id, member } => abort(active(*id)?, member.as_ref(), cluster, settings),
     }
 }
 
@@ -149,17 +137,16 @@ fn may_be_replaced(pitr: &Pitr, cluster: &Cluster) -> bool {
     (is_stuck && cluster.is_unlocked()) || matches!(pitr.phase, PitrPhase::AtTarget | PitrPhase::Failed)
 }
 
-fn abort(pitr: &Pitr, cluster: &Cluster) -> Result<Pitr, PitrRefusal> {
-    // A free lock proves nothing here: the member may take it at any moment, or may have led and died.
-    if pitr.phase == PitrPhase::Promoting {
-        return Err(PitrRefusal::BeingPromoted(pitr.member.clone()));
-    }
-    let mut intact = cluster.members.iter().filter(|(name, _)| !pitr.overwritten.contains(name));
-    match pitr.overwritten.last() {
-        Some(member)
-            if !intact.any(|(_, member)| member.role != Some(Role::Uninitialized) && !member.tags.nofailover()) =>
-        {
-            Err(PitrRefusal::NoDataToReturnTo(member.clone()))
+/// A manual failover to `member` needs no votes, and accepts any lag.
+fn abort(
+    pitr: &Pitr,
+    member: Option<&MemberName>,
+    cluster: &Cluster,
+    settings: &Settings,
+) -> Result<Pitr, PitrRefusal> {
+    match cluster.abort_obstacle(settings) {
+        Some(obstacle) if !member.is_some_and(|member| obstacle.yields_to_failover(member)) => {
+            Err(PitrRefusal::NoWayBack(obstacle))
         }
         Some(_) | None => Ok(pitr.in_phase(PitrPhase::Aborted)),
     }
@@ -221,12 +208,14 @@ mod tests {
         let abort = |id, lines: &[&str]| {
             let mut fixture = cluster(lines);
             fixture.cluster.pitr.as_mut().unwrap().value.overwritten = vec!["b".into()];
-            next_pitr(&PitrRequest::Abort { id }, &fixture.cluster, &fixture.settings).map(|pitr| pitr.phase)
+            next_pitr(&PitrRequest::Abort { id, member: None }, &fixture.cluster, &fixture.settings)
+                .map(|pitr| pitr.phase)
         };
         assert_eq!(abort(1, &["pitr: b confirmed"]), Ok(PitrPhase::Aborted));
-        assert_eq!(abort(1, &["pitr: b promoting"]), Err(PitrRefusal::BeingPromoted("b".into())));
+        assert_eq!(abort(1, &["pitr: b promoting"]), Err(PitrRefusal::NoWayBack(NoWayBack::BeingPromoted("b".into()))));
         assert!(abort(1, &["pitr: b failed", "member a: standby nofailover"]).is_err());
-        assert_eq!(abort(1, &["pitr: b failed", "member a: gone"]), Err(PitrRefusal::NoDataToReturnTo("b".into())));
+        let none = PitrRefusal::NoWayBack(NoWayBack::NoneElectable(Vec::new()));
+        assert_eq!(abort(1, &["pitr: b failed", "member a: gone"]), Err(none));
         assert_eq!(abort(2, &["pitr: b failed"]), Err(PitrRefusal::NotActive(2)));
     }
 }

@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 use tamada_model::{Cluster, Live, MemberName, PeerResponse, Role, Settings};
 
 use crate::rules::synchronous;
-use crate::rules::synchronous::election::key_for_race;
 use crate::types::decision::{Fact, Ineligible};
 use crate::types::view::View;
 
@@ -22,7 +21,7 @@ pub fn check(view: &View<'_>, cluster: &Cluster) -> Option<Candidacy> {
 
 /// Whether the race waits for every member.
 pub fn applies(settings: &Settings, cluster: &Cluster) -> bool {
-    cluster.is_sync_outdated() && (synchronous::is_on(settings) || key_for_race(settings, cluster).is_some())
+    cluster.is_sync_outdated() && (synchronous::is_on(settings) || cluster.sync_for_race(settings).is_some())
 }
 
 /// Eligible only if every other member has answered as a standby that is not ahead.

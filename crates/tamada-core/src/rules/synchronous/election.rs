@@ -1,6 +1,6 @@
 //! The rules that `/sync` adds to the leader race in synchronous mode.
 
-use tamada_model::{Cluster, MemberName, Settings, SyncState, SynchronousMode};
+use tamada_model::{Cluster, MemberName, SyncState, SynchronousMode};
 
 use crate::types::decision::Ineligible;
 use crate::types::view::View;
@@ -18,18 +18,8 @@ pub struct SyncVoters<'c> {
 /// lack commits.
 pub fn sync_voters<'c>(view: &View<'_>, cluster: &'c Cluster) -> Option<SyncVoters<'c>> {
     let by_quorum = super::mode(view.settings) == SynchronousMode::Quorum;
-    let sync = key_for_race(view.settings, cluster)?;
+    let sync = cluster.sync_for_race(view.settings)?;
     Some(SyncVoters { sync, by_quorum: by_quorum || sync.needs_votes() })
-}
-
-/// `/sync`, if it applies to the race. If `/config` is missing, every member applies it; members that disagree about
-/// the mode could otherwise defer to each other forever.
-pub fn key_for_race<'c>(settings: &Settings, cluster: &'c Cluster) -> Option<&'c SyncState> {
-    let is_mode_unknown = cluster.config.is_none() && settings.standby_cluster.is_none();
-    // A leader on a quorum failsafe lease may not know that the mode has changed.
-    let always_applies = |sync: &&SyncState| sync.binds_voters || is_mode_unknown && sync.leader.is_some();
-    let binding = cluster.sync.as_ref().map(|sync| &sync.value).filter(always_applies);
-    super::active(settings, cluster).or(binding)
 }
 
 impl SyncVoters<'_> {
@@ -71,8 +61,7 @@ impl SyncVoters<'_> {
         if !self.by_quorum || (self.was_leader(me) && !peer_is_ahead) {
             return None;
         }
-        // A candidate that is not a voter cannot count itself, and needs one more vote.
-        let needed = self.quorum() + usize::from(!self.includes(me));
+        let needed = self.sync.votes_needed(me);
         (not_ahead < needed).then_some(Ineligible::QuorumNotReached { votes: not_ahead, needed })
     }
 }

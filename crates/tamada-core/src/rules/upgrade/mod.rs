@@ -16,11 +16,9 @@ use crate::types::view::View;
 pub const STREAMING_TIMEOUT: Duration = Duration::from_secs(15);
 const CLEAN_RETRY: Duration = Duration::from_secs(30);
 
-/// Whether an upgrade has a say in this member's decision. A point-in-time recovery stops retired data itself.
+/// Whether an upgrade has a say in this member's decision.
 pub fn applies(view: &View<'_>, cluster: &Cluster) -> bool {
-    forbids_start(view)
-        || cluster.active_upgrade().is_some()
-        || cluster.active_pitr().is_none() && has_retired_data(view, cluster)
+    forbids_start(view) || cluster.active_upgrade().is_some()
 }
 
 /// The data is in the middle of an upgrade, or is kept as the way back.

@@ -4,7 +4,7 @@
 use std::fmt;
 
 use tamada_model::{
-    Action, Blocker, Cluster, Member, MemberName, Ongoing, PgMajor, ReserveChoice, Role, Settings, Upgrade,
+    Action, Blocker, Cluster, Member, MemberName, NoWayBack, Ongoing, PgMajor, ReserveChoice, Role, Settings, Upgrade,
     UpgradePhase, UpgradePlan, UpgradeReport, UpgradeRequest, UpgradeStart, Wall,
 };
 
@@ -31,10 +31,9 @@ pub enum UpgradeRefusal {
     UnfitReserve(MemberName),
     ReserveConfirmsCommits(MemberName),
     NoWayBack,
-    NoReserve,
+    NoRollback(NoWayBack),
     /// The reserve may have the only data that works.
     NoNewPrimary,
-    ReserveAbsent(MemberName),
     NewDataGone,
     WrongPhase(UpgradePhase),
     /// The request names an upgrade that is not the latest one.
@@ -73,12 +72,11 @@ impl fmt::Display for UpgradeRefusal {
                 "there would be no way back: no standby is kept as a reserve, and there is no backup from the last 24 \
                  hours; take one, or accept that with --without-backup",
             ),
-            Self::NoReserve => f.write_str("the upgrade has kept no reserve; only a backup leads back"),
+            Self::NoRollback(obstacle) => write!(f, "{obstacle}; {}", obstacle.remedy()),
             Self::NoNewPrimary => f.write_str(
                 "no primary runs the new version, and finalizing would remove the way back; repair that first, or use \
                  upgrade --rollback",
             ),
-            Self::ReserveAbsent(member) => write!(f, "the reserve {member} has no member key; start its agent"),
             Self::NewDataGone => f.write_str("the new version's data is gone; start the reserve, or restore a backup"),
             Self::WrongPhase(UpgradePhase::Checked | UpgradePhase::Aborted | UpgradePhase::RolledBack) => {
                 f.write_str("no major upgrade is in progress")
@@ -249,8 +247,7 @@ fn roll_back(upgrade: &Upgrade, cluster: &Cluster, settings: &Settings, now: Wal
             return Err(UpgradeRefusal::WrongPhase(upgrade.phase));
         }
     };
-    let reserve = upgrade.reserve.as_ref().ok_or(UpgradeRefusal::NoReserve)?;
-    cluster.member(reserve).ok_or_else(|| UpgradeRefusal::ReserveAbsent(reserve.clone()))?;
+    cluster.rollback_obstacle().map(UpgradeRefusal::NoRollback).map_or(Ok(()), Err)?;
     obstacle(cluster, settings).map_or(Ok(()), Err)?;
     let mut next = Upgrade { phase, since: now, error: None, ..upgrade.clone() };
     if let Some(primary) = cluster.leader_name().filter(|_| has_primary(cluster)) {

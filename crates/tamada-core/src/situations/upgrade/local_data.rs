@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use tamada_model::{
-    CloneSource, Cluster, Job, Member, OldData, Role, State, Upgrade, UpgradeJob, UpgradePhase, UpgradeStage, Upstream,
-    UpstreamMember,
+    CloneSource, Cluster, DataState, Job, Member, OldData, Role, State, Upgrade, UpgradeJob, UpgradePhase,
+    UpgradeStage, Upstream, UpstreamMember,
 };
 
-use crate::rules::{reclone, upgrade, upstream};
+use crate::rules::{data, reclone, upgrade, upstream};
 use crate::types::decision::{Housekeeping, Step, Verdict};
 use crate::types::upgrade::UpgradeStatus;
 use crate::types::view::View;
@@ -51,14 +51,13 @@ pub fn exchange_or_undo(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
 /// to that; a replica method could restore a backup of the wrong version, so pg_basebackup is used.
 pub fn keep_stopped(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
     let (upgrade, me) = (&cluster.upgrade.as_ref()?.value, &view.me.name);
-    let took_part = upgrade.members.contains_key(me) && upgrade.replaced_system_id() == view.system_id();
-    let status = match () {
-        () if upgrade.held_reserve() == Some(me) => UpgradeStatus::Reserve,
-        () if upgrade::forbids_start(view) => UpgradeStatus::Unrecorded,
-        () if !upgrade::has_retired_data(view, cluster) => return None,
-        () if took_part && cluster.lost_reserve().is_some() => UpgradeStatus::ReserveLost,
-        () if took_part => UpgradeStatus::WaitingToClone,
-        () => UpgradeStatus::Missed,
+    let status = match data::state(view, cluster) {
+        _ if upgrade.held_reserve() == Some(me) => UpgradeStatus::Reserve,
+        _ if upgrade::forbids_start(view) => UpgradeStatus::Unrecorded,
+        DataState::Retired if cluster.lost_reserve().is_some() => UpgradeStatus::ReserveLost,
+        DataState::Retired => UpgradeStatus::WaitingToClone,
+        DataState::MissedUpgrade => UpgradeStatus::Missed,
+        _ => return None,
     };
     if let Some(step) = stop(view).filter(|_| !view.settings.pause || !view.is_running()) {
         return Some(step);

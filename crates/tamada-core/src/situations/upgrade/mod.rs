@@ -26,10 +26,7 @@ pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>) -> Step {
         .or_else(|| local_data::exchange_or_undo(view, cluster))
         .or_else(|| in_phase(view, cluster, cluster.active_upgrade()?))
         .or_else(|| local_data::keep_stopped(view, cluster))
-        .unwrap_or_else(|| match view.has_unfinished_restore() {
-            true => super::pitr::unfinished_restore(view, cluster),
-            false => operation::as_usual(view, cluster),
-        })
+        .unwrap_or_else(|| operation::as_usual(view, cluster))
 }
 
 /// `None` if the phase leaves the decision to the other rules.

@@ -1,0 +1,253 @@
+//! Whether `pitr --abort` and `upgrade --rollback` would lead to a primary. The agents refuse them by these rules, and
+//! plans, hints and `doctor` offer them by the same.
+
+use std::fmt;
+use std::sync::Arc;
+
+use crate::{
+    CandidateRule, Cluster, DataState, Member, MemberName, Obstacle, OutdatedSync, PeerResponse, PeerStatus, PitrPhase,
+    Settings, SyncState, WalPoint,
+};
+
+/// Why an operation cannot be taken back.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum NoWayBack {
+    /// The restored member may already accept writes.
+    BeingPromoted(MemberName),
+    /// The leader race would have no winner. Lists the members that keep their data.
+    NoneElectable(Vec<(MemberName, Exclusion)>),
+    NoReserve,
+    ReserveAbsent(MemberName),
+    ReserveUnusable(MemberName, Exclusion),
+}
+
+/// Why a member would not become the leader. `Display` gives the words that follow its name.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Exclusion {
+    Data(DataState),
+    Race(Obstacle),
+    OutdatedSync,
+    LacksVotes,
+}
+
+/// A member that may be elected or vote, and the end of its WAL if that is known.
+struct Contender<'c> {
+    name: &'c MemberName,
+    member: &'c Member,
+    data: DataState,
+    end: Option<WalPoint>,
+}
+
+impl Cluster {
+    /// Why the recovery in progress cannot be aborted. Until it has overwritten data, an abort leaves the cluster as
+    /// it was.
+    pub fn abort_obstacle(&self, settings: &Settings) -> Option<NoWayBack> {
+        let pitr = &self.active_pitr()?.value;
+        // A free lock proves nothing here: the member may take it at any moment, or may have led and died.
+        if pitr.phase == PitrPhase::Promoting {
+            return Some(NoWayBack::BeingPromoted(pitr.member.clone()));
+        }
+        self.electable(settings, &pitr.overwritten).err().filter(|_| !pitr.overwritten.is_empty())
+    }
+
+    /// Why the reserve of the latest upgrade could not take over. It takes the lock without a race.
+    pub fn rollback_obstacle(&self) -> Option<NoWayBack> {
+        let Some(reserve) = self.upgrade_reserve() else { return Some(NoWayBack::NoReserve) };
+        let Some(member) = self.member(reserve).filter(|member| !has_left(member)) else {
+            return Some(NoWayBack::ReserveAbsent(reserve.clone()));
+        };
+        let exclusion = match self.data_state(reserve) {
+            DataState::Reserve => Exclusion::Race(member.tags.promotion_obstacle(true)?),
+            data => Exclusion::Data(data),
+        };
+        Some(NoWayBack::ReserveUnusable(reserve.clone(), exclusion))
+    }
+
+    /// The members that could win the leader race if `restored` were stopped and overwritten now.
+    ///
+    /// # Errors
+    ///
+    /// There would be none.
+    pub fn electable_after_restore_of(
+        &self,
+        restored: &MemberName,
+        settings: &Settings,
+    ) -> Result<Vec<MemberName>, NoWayBack> {
+        let mut overwritten = self.active_pitr().map(|key| key.value.overwritten.clone()).unwrap_or_default();
+        overwritten.push(restored.clone());
+        let Some(primary) = self.running_leader().and_then(|leader| self.member(leader)) else {
+            return self.electable(settings, &overwritten);
+        };
+        // A primary sends all its WAL to the standbys that stream, before it stops.
+        let lsn = primary.xlog_location.unwrap_or_default().max(self.status.optime);
+        let end = primary.timeline.map(|timeline| WalPoint { timeline, lsn });
+        let mut stopped = self.clone();
+        for (name, member) in &mut stopped.members {
+            if self.leader_name() == Some(name) || member.is_streaming() && member.timeline == primary.timeline {
+                Arc::make_mut(member).stopped_at = end;
+            }
+        }
+        // Beside a running primary, a member without a position may be far behind.
+        stopped.members.retain(|name, member| {
+            member.stopped_at.is_some() || member.xlog_location.is_some() || !self.data_state(name).can_be_promoted()
+        });
+        let hands_on = self.leader_name() == Some(restored) && primary.data.is_some();
+        let sync =
+            end.filter(|_| hands_on).and_then(|end| stopped.sync_with_complete_standbys(restored, end, settings));
+        if let Some((key, sync)) = stopped.sync.as_mut().zip(sync) {
+            key.value = sync;
+        }
+        stopped.electable(settings, &overwritten)
+    }
+
+    /// `/sync` after its leader has shut down at `end`; `None` if the key needs no change.
+    ///
+    /// A member with all WAL of the stopped leader has every commit, whether or not commits waited for it. It therefore
+    /// needs no vote. Standbys that do need votes leave the key, because it has only one quorum.
+    pub fn sync_with_complete_standbys(
+        &self,
+        leader: &MemberName,
+        end: WalPoint,
+        settings: &Settings,
+    ) -> Option<SyncState> {
+        let sync = self.sync_for_race(settings).filter(|_| !self.is_sync_outdated())?;
+        let is_complete = |(name, member): &(&MemberName, &Arc<Member>)| {
+            let has_all = member.stopped_at.is_some_and(|at| at.timeline == end.timeline && at.lsn >= end.lsn);
+            *name != leader && has_all && member.data == Some(DataState::Current) && !member.tags.nofailover()
+        };
+        let mut standbys: Vec<MemberName> = self.members.iter().filter(is_complete).map(|it| it.0.clone()).collect();
+        let is_needless = standbys.iter().all(|name| sync.votes_needed(name) == 0);
+        if sync.leader.as_ref() != Some(leader) || is_needless {
+            return None;
+        }
+        standbys.extend(sync.standbys.iter().filter(|_| sync.quorum == 0).cloned());
+        standbys.sort();
+        standbys.dedup();
+        Some(SyncState { quorum: 0, standbys, ..sync.clone() })
+    }
+
+    /// Applies the rules of the leader race to what the members would answer once they are started.
+    fn electable(&self, settings: &Settings, overwritten: &[MemberName]) -> Result<Vec<MemberName>, NoWayBack> {
+        let kept = self.members.iter().filter(|(name, member)| !overwritten.contains(name) && !has_left(member));
+        let contenders: Vec<Contender<'_>> = kept
+            .map(|(name, member)| {
+                let end = member.stopped_at.or(member.timeline.zip(member.xlog_location).map(WalPoint::from));
+                Contender { name, member, data: self.data_state(name), end }
+            })
+            .collect();
+        let (mut electable, mut excluded) = (Vec::new(), Vec::new());
+        for candidate in &contenders {
+            match self.exclusion(candidate, &contenders, settings) {
+                None => electable.push(candidate.name.clone()),
+                Some(exclusion) => excluded.push((candidate.name.clone(), exclusion)),
+            }
+        }
+        if electable.is_empty() { Err(NoWayBack::NoneElectable(excluded)) } else { Ok(electable) }
+    }
+
+    /// A member whose position is unknown is taken to have the published one.
+    fn exclusion(&self, candidate: &Contender<'_>, all: &[Contender<'_>], settings: &Settings) -> Option<Exclusion> {
+        let Contender { name, member, data, end } = *candidate;
+        let sync = self.sync_for_race(settings);
+        if data.can_be_promoted() && member.tags.promotion_obstacle(true).is_some() {
+            return Some(Exclusion::Race(Obstacle::NoFailover));
+        }
+        if !(data == DataState::Current || data == DataState::Behind && sync.is_none()) {
+            return Some(Exclusion::Data(data));
+        }
+        if sync.is_some() && self.is_sync_outdated() {
+            return Some(Exclusion::OutdatedSync);
+        }
+        let status = PeerStatus {
+            in_recovery: true,
+            timeline: end.map(|end| end.timeline).or(self.latest_timeline()),
+            position: end.map_or(self.status.optime, |end| end.lsn),
+            ..PeerStatus::default()
+        };
+        let rule =
+            CandidateRule { leader: None, accepts_diverged: false, ..CandidateRule::for_race(self, settings, sync) };
+        if let Some(obstacle) = rule.obstacle(name, member, Some(&PeerResponse::Answered(Box::new(status)))) {
+            return Some(Exclusion::Race(obstacle));
+        }
+        let sync = sync.filter(|sync| sync.leader.as_ref() != Some(name))?;
+        let votes = all.iter().filter(|voter| {
+            let is_ahead = end.is_some() && voter.end > end;
+            voter.name != name && voter.data == DataState::Current && sync.includes(voter.name) && !is_ahead
+        });
+        (votes.count() < sync.votes_needed(name)).then_some(Exclusion::LacksVotes)
+    }
+}
+
+/// The key of an agent that has exited lasts for up to one `ttl`.
+fn has_left(member: &Member) -> bool {
+    member.agent.is_some_and(|agent| agent.process == 0)
+}
+
+impl NoWayBack {
+    /// Whether a manual failover to this member would lead to a primary all the same.
+    pub fn yields_to_failover(&self, member: &MemberName) -> bool {
+        let Self::NoneElectable(members) = self else { return false };
+        members.iter().any(|(name, exclusion)| name == member && exclusion.yields_to_failover())
+    }
+
+    /// What the operator can do instead.
+    pub fn remedy(&self) -> String {
+        match self {
+            Self::BeingPromoted(_) => "use --resume, or start a new recovery".into(),
+            Self::NoneElectable(members) => {
+                let lossy = members.iter().find(|(_, exclusion)| exclusion.yields_to_failover());
+                let or_lose = lossy.map(|(name, _)| {
+                    let word = crate::shell_word(name.as_str());
+                    format!("; or give up the commits that {name} may lack, with --abort --member {word}")
+                });
+                format!(
+                    "start a member that has the present data, or recover to a later target{}",
+                    or_lose.unwrap_or_default()
+                )
+            }
+            Self::NoReserve | Self::ReserveUnusable(_, Exclusion::Data(_)) => "only a backup leads back".into(),
+            Self::ReserveAbsent(_) => "start its agent".into(),
+            Self::ReserveUnusable(..) => "remove the tag, and reload its agent".into(),
+        }
+    }
+}
+
+impl Exclusion {
+    /// Whether a manual failover to the member overrides this.
+    fn yields_to_failover(&self) -> bool {
+        match self {
+            Self::Data(data) => data.can_be_promoted(),
+            Self::Race(obstacle) => !matches!(obstacle, Obstacle::NoFailover | Obstacle::NoApiUrl),
+            Self::OutdatedSync | Self::LacksVotes => true,
+        }
+    }
+}
+
+impl fmt::Display for NoWayBack {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::BeingPromoted(member) => write!(f, "{member} is being promoted and may have accepted writes"),
+            Self::NoneElectable(members) if members.is_empty() => {
+                f.write_str("no other member is known to have the present data")
+            }
+            Self::NoneElectable(members) => {
+                let causes: Vec<String> = members.iter().map(|(name, why)| format!("{name} {why}")).collect();
+                write!(f, "no other member would be elected ({})", causes.join("; "))
+            }
+            Self::NoReserve => f.write_str("the upgrade has kept no reserve"),
+            Self::ReserveAbsent(member) => write!(f, "the reserve {member} is absent"),
+            Self::ReserveUnusable(member, why) => write!(f, "the reserve {member} {why}"),
+        }
+    }
+}
+
+impl fmt::Display for Exclusion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Data(data) => f.write_str(data.describe()),
+            Self::Race(obstacle) => obstacle.fmt(f),
+            Self::OutdatedSync => write!(f, "may lack commits, because {OutdatedSync}"),
+            Self::LacksVotes => f.write_str("lacks the votes which show that it has every commit"),
+        }
+    }
+}
