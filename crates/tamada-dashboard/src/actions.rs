@@ -4,7 +4,7 @@
 //! No command has `--force`: `tamadactl` checks the cluster again and asks.
 
 use serde_json::{Value, json};
-use tamada_diagnose::upgrade;
+use tamada_diagnose::{upgrade, way_back};
 use tamada_model::{Action, Cluster, Ongoing, shell_word};
 
 use crate::member::MemberView;
@@ -42,11 +42,12 @@ impl Commands<'_> {
             ]);
         }
         if overview.facts.keys.active_pitr().is_some() {
-            return json!([
-                action("Follow, confirm or retry the recovery", self.line("pitr --resume", &[])),
-                action("Abort the recovery", self.line("pitr --abort", &[])),
-                action("List the backups", self.line("backups", &[])),
-            ]);
+            let mut actions = vec![action("Follow, confirm or retry the recovery", self.line("pitr --resume", &[]))];
+            if way_back::can_abort_recovery(overview.facts.keys) {
+                actions.push(action("Abort the recovery", self.line("pitr --abort", &[])));
+            }
+            actions.push(action("List the backups", self.line("backups", &[])));
+            return actions.into();
         }
         if upgrade::interrupting(overview.facts.keys).is_some() {
             return self.for_upgrade(overview).into();
@@ -77,11 +78,12 @@ impl Commands<'_> {
 
     fn for_upgrade(&self, overview: &Overview<'_>) -> Vec<Value> {
         let Some(upgrade) = upgrade::unfinished(overview.facts.keys) else { return Vec::new() };
+        let can_roll_back = overview.facts.keys.rollback_obstacle().is_none();
         let actions = [
             (upgrade.phase.is_active(), "Follow the upgrade", "upgrade"),
             (upgrade.phase.can_be_aborted(), "Abort the upgrade", "upgrade --abort"),
             (!upgrade.phase.is_active(), "Finalize the upgrade", "upgrade --finalize"),
-            (upgrade.held_reserve().is_some(), "Roll the upgrade back; later commits are lost", "upgrade --rollback"),
+            (can_roll_back, "Roll the upgrade back; later commits are lost", "upgrade --rollback"),
         ];
         actions
             .iter()

@@ -3,7 +3,7 @@
 //! The rules are tried from the worst state to the best. Causes and hints are those of `why` and `doctor`.
 
 use serde::Serialize;
-use tamada_diagnose::upgrade;
+use tamada_diagnose::{upgrade, way_back};
 use tamada_model::{Code, Pitr, PitrPhase, Severity};
 
 use crate::incident::{self, Incident};
@@ -102,7 +102,7 @@ pub fn of(overview: &Overview<'_>) -> Verdict {
 /// `None` once the recovery has ended.
 fn in_recovery(pitr: &Pitr, overview: &Overview<'_>) -> Option<Verdict> {
     let Pitr { member: name, plan, .. } = pitr;
-    let follow = "follow it, or go back with --abort";
+    let follow = "follow it";
     let (level, step, hint) = match pitr.phase {
         PitrPhase::Completed | PitrPhase::Aborted => return None,
         PitrPhase::Archiving => (Level::Warning, "the primary archives its last WAL".to_owned(), follow),
@@ -111,21 +111,23 @@ fn in_recovery(pitr: &Pitr, overview: &Overview<'_>) -> Option<Verdict> {
         PitrPhase::AtTarget => (
             Level::Warning,
             format!("{name} is at the target, and waits for your confirmation"),
-            "check the restored data; then confirm, or go back with --abort",
+            "check the restored data; then confirm",
         ),
         PitrPhase::Confirmed | PitrPhase::Promoting => {
             (Level::Warning, format!("{name} is being promoted"), "follow it")
         }
-        PitrPhase::Failed => (
-            Level::Critical,
-            format!("the restore of {name} has failed"),
-            "try again, choose another target, or go back with --abort",
-        ),
+        PitrPhase::Failed => {
+            (Level::Critical, format!("the restore of {name} has failed"), "try again, choose another target")
+        }
     };
     let member = overview.members.iter().find(|member| member.name() == name.as_str() && member.responds);
     let (level, step, hint) = match member {
         Some(_) => (level, step, hint),
-        None => (Level::Critical, format!("{name} does not respond"), "start that member, or go back with --abort"),
+        None => (Level::Critical, format!("{name} does not respond"), "start that member"),
+    };
+    let hint = match way_back::can_abort_recovery(overview.facts.keys) && pitr.phase != PitrPhase::Confirmed {
+        true => format!("{hint}, or go back with --abort"),
+        false => hint.to_owned(),
     };
     let obstacle = member.filter(|member| member.has(Code::PitrWaiting)).and_then(|member| member.why.cause.clone());
     let cause = pitr.error.clone().or(obstacle).unwrap_or_else(|| {
@@ -133,7 +135,7 @@ fn in_recovery(pitr: &Pitr, overview: &Overview<'_>) -> Option<Verdict> {
     });
     Some(Verdict {
         cause: Some(cause),
-        hint: Some(hint.to_owned()),
+        hint: Some(hint),
         command: Some(overview.commands.line("pitr --resume", &[])),
         ..Verdict::new(level, format!("Point-in-time recovery: {step}"))
     })
@@ -247,7 +249,10 @@ fn with_leader(leader: &MemberView, overview: &Overview<'_>) -> Verdict {
     if let Some(reserve) = overview.members.iter().find(is_reserve) {
         return Verdict {
             cause: Some("it stays stopped as the way back, and its slot retains WAL".into()),
-            hint: Some("test your application; then finalize the upgrade, or go back with --rollback".into()),
+            hint: Some(match overview.facts.keys.rollback_obstacle() {
+                None => "test your application; then finalize the upgrade, or go back with --rollback".into(),
+                Some(obstacle) => format!("finalize the upgrade; there is no way back, because {obstacle}"),
+            }),
             command: Some(overview.commands.line("upgrade --finalize", &[])),
             ..state(Level::Warning, &format!("{} is the reserve of the upgrade", reserve.name()))
         };

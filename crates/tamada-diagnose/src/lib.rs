@@ -17,6 +17,7 @@ mod tls_hint;
 mod unfenced;
 pub mod upgrade;
 pub mod vip;
+pub mod way_back;
 pub mod why;
 
 pub use foreign_data::ForeignData;

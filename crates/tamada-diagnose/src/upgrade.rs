@@ -52,13 +52,16 @@ pub fn state(upgrade: &Upgrade) -> String {
 }
 
 /// What the operator can do now. `command` is `tamadactl upgrade SCOPE`.
-pub fn next_step(upgrade: &Upgrade, command: &str) -> Option<String> {
+pub fn next_step(cluster: &Cluster, upgrade: &Upgrade, command: &str) -> Option<String> {
     Some(match upgrade.phase {
         phase if phase.can_be_aborted() => format!("follow it with: {command}; or go back with: {command} --abort"),
         phase if phase.is_active() => format!("follow it with: {command}"),
         UpgradePhase::Checked => format!("upgrade with: {command} --to {}", upgrade.plan.to),
         UpgradePhase::Aborted if upgrade.plan.options.check_only => {
             format!("check again with: {command} --to {} --check", upgrade.plan.to)
+        }
+        UpgradePhase::Completed if upgrade.reserve.is_some() && cluster.rollback_obstacle().is_some() => {
+            format!("test your application, then run: {command} --finalize")
         }
         UpgradePhase::Completed if upgrade.reserve.is_some() => format!(
             "test your application, then run: {command} --finalize; or go back, without the commits since the upgrade: \

@@ -351,9 +351,14 @@ fn pitr() -> Command {
             flag(ABORT, "End the recovery in progress, and return to the data of the other members"),
             flag(BESIDE, "Restore a copy on the member's host, and leave the cluster as it is").conflicts_with(ABORT),
             flag(DISCARD, "Remove the copy of --beside"),
-            option(MEMBER, "NAME", "The member to restore and promote, or to hold the copy; default: the leader")
+            option(
+                MEMBER,
+                "NAME",
+                "The member to restore and promote, or to hold the copy; default: the leader. With --abort: the member to \
+                 promote if none would be elected, although it may lack commits",
+            )
                 .short('m')
-                .conflicts_with_all([RESUME, ABORT]),
+                .conflicts_with(RESUME),
         ])
         .group(
             ArgGroup::new("action").args([TARGET_TIME, TARGET_LSN, TARGET_NAME, RESUME, ABORT, DISCARD]).required(true),

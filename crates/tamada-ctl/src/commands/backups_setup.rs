@@ -167,7 +167,7 @@ fn transition(named: &NamedCluster) -> Option<String> {
     if cluster.failover.as_ref().is_some_and(|key| key.value.scheduled_at.is_none()) {
         return Some("a switchover is in progress".to_owned());
     }
-    let stopped = cluster.members.iter().find(|(_, member)| !member.is_running());
+    let stopped = cluster.members.iter().find(|(name, member)| !member.is_running() && !cluster.stays_stopped(name));
     stopped.map(|(name, _)| format!("PostgreSQL does not run on {name}"))
 }
 
@@ -186,6 +186,9 @@ fn check_cluster(named: &NamedCluster, is_new_repository: bool) -> Result<(), Fa
     check_mode(named)?;
     if named.cluster.leader_member().is_none() {
         return Err(refusal("the cluster has no leader"));
+    }
+    if let Some(name) = named.cluster.members.keys().find(|name| named.cluster.stays_stopped(name)) {
+        return Err(refusal(super::operation::left_behind("tamadactl", named, name)));
     }
     match named.cluster.lost_members().next().filter(|_| is_new_repository) {
         Some((name, _)) => Err(refusal(format!("{name} is down, and cannot try the repository"))

@@ -6,8 +6,8 @@ use std::time::Duration;
 use hyper::Method;
 use serde_json::Value;
 use tamada_api::client::{CallError, Response};
-use tamada_diagnose::upgrade::is_reserve;
-use tamada_model::{Cluster, Member, MemberName, Role};
+use tamada_diagnose::way_back::race_settings;
+use tamada_model::{Cluster, DataState, Member, MemberName, Role, shell_word};
 use tamada_net::Detail;
 use tamada_net::clock::Deadline;
 use tamada_wire::events::one_line;
@@ -164,21 +164,54 @@ pub fn stalled(ctx: &Context, named: &NamedCluster, operation: &str, phase: &str
     ))
 }
 
-/// Waits for a primary that all other members follow, and prints the cluster.
+/// Waits for a primary that the other members follow, and prints the cluster. A member that will not follow is named.
 pub async fn until_members_run(ctx: &mut Context, named: &NamedCluster) -> Result<(), Failure> {
     let (mut steps, mut line) = (Steps::of(None), LastLine::default());
     let check = async |ctx: &mut Context, now: NamedCluster| {
         let Some(what) = awaited(&now.cluster) else { return Ok(Poll::Done(now)) };
+        require_promotable_data(ctx, &now)?;
         // A change does not extend the wait, because a member may come and go forever.
         line.show(ctx, format!("Waiting for {what}"));
         Ok(if steps.show_progress(ctx, &now.cluster).await { Poll::Working } else { Poll::Incomplete(now) })
     };
     let named = Follower::new(PHASE_TIMEOUT).until(ctx, named, check).await?;
     members::show(&mut ctx.console, &named, Format::Pretty, Columns::AsNeeded);
+    for name in named.cluster.members.keys().filter(|name| named.cluster.data_state(name).needs_reinitialize()) {
+        print(ctx, &format!("Warning: {}", left_behind(&ctx.prog, &named, name)));
+    }
     if let Some(what) = awaited(&named.cluster) {
         print(ctx, &format!("The agents still wait for {what}; see: {} why {}", ctx.prog, named.scope));
     }
     if named.cluster.is_unlocked() { Err(Failure::Reported) } else { Ok(()) }
+}
+
+/// Why the member does not follow the primary, and the cure.
+pub fn left_behind(prog: &str, named: &NamedCluster, name: &MemberName) -> String {
+    let (scope, word) = (&named.scope, shell_word(name.as_str()));
+    let cure = if named.cluster.upgrade_reserve() == Some(name) {
+        format!("it joins after: {prog} upgrade {scope} --finalize")
+    } else if race_settings(&named.cluster).auto_reinitialize {
+        format!("see whether its agent clones it again: {prog} why {scope} {word}")
+    } else {
+        format!("clone it again with: {prog} reinit {scope} {word}")
+    };
+    format!("{name} {}; {cure}", named.cluster.data_state(name).describe())
+}
+
+/// Fails if the lock is free, and every member needs a primary to get the cluster's data from.
+fn require_promotable_data(ctx: &Context, named: &NamedCluster) -> Result<(), Failure> {
+    let cluster = &named.cluster;
+    let states = || cluster.members.keys().map(|name| (name, cluster.data_state(name)));
+    let may_lead =
+        |data: DataState| data.can_be_promoted() || matches!(data, DataState::Upgrading | DataState::Unknown);
+    if !cluster.is_unlocked() || cluster.members.is_empty() || states().any(|(_, data)| may_lead(data)) {
+        return Ok(());
+    }
+    let causes: Vec<String> = states().map(|(name, data)| format!("{name} {}", data.describe())).collect();
+    let lost: Vec<MemberName> = cluster.lost_members().map(|(name, _)| name.clone()).collect();
+    let absent = if lost.is_empty() { "the member that led last".to_owned() } else { join_names(&lost) };
+    Err(Failure::Command(format!("No running member can become the primary: {}", causes.join("; ")))
+        .with_hints([format!("start {absent}; for the other choices, see: {} why {}", ctx.prog, named.scope)]))
 }
 
 /// `None` unless the member responds with JSON at once.
@@ -193,10 +226,9 @@ fn awaited(cluster: &Cluster) -> Option<String> {
     let follows = |member: &Member| {
         member.is_running() && member.timeline == primary.timeline && (member.is_streaming() || member.tags.nostream())
     };
-    let others = cluster
-        .members
-        .iter()
-        .filter(|(name, member)| *name != leader && !follows(member) && !is_reserve(cluster, name.as_str()));
+    let will_follow = |name| !cluster.stays_stopped(name) && !cluster.data_state(name).needs_reinitialize();
+    let others =
+        cluster.members.iter().filter(|(name, member)| *name != leader && !follows(member) && will_follow(*name));
     let names: Vec<MemberName> = others.map(|(name, _)| name.clone()).collect();
     (!names.is_empty()).then(|| format!("{} to follow {leader}", join_names(&names)))
 }
@@ -229,6 +261,21 @@ mod tests {
             assert!((0..10).all(|_| !extends(&mut steps, "a", None)));
         }
         assert!(extends(&mut steps, "b", Some("the clone")));
+    }
+
+    #[test]
+    fn only_a_member_that_will_follow_is_awaited() {
+        let with = |b: Value| {
+            let a = json!({"role": "primary", "state": "running", "timeline": 1});
+            awaited(&tamada_wire::fixture::cluster(&[("leader", json!("a")), ("members/a", a), ("members/b", b)]))
+        };
+        // A reserve that is no longer held is about to join.
+        for data in ["current", "none", "retired", "predates recovery", "reserve", "of a later release"] {
+            assert_eq!(with(json!({"state": "stopped", "data": data})).as_deref(), Some("b to follow a"), "{data}");
+        }
+        for key in [json!({"data": "missed upgrade"}), json!({"data": "stuck"}), json!({"stuck": "WAL is gone"})] {
+            assert_eq!(with(key), None);
+        }
     }
 
     #[test]

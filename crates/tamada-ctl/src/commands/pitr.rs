@@ -7,21 +7,28 @@ mod beside;
 mod follow;
 mod plan;
 
+use std::time::Duration;
+
+use hyper::Method;
 use serde_json::{Value, json};
-use tamada_model::{Action, Member, MemberName, Operation, Pitr, PitrPhase};
+use tamada_diagnose::way_back::abort_obstacle;
+use tamada_model::{Action, Member, MemberName, Operation, Pitr, PitrPhase, shell_word};
 use tamada_wire::keys::parse_pitr;
 
-use super::operation::{Endpoint, until_members_run};
+use super::operation::{Endpoint, PHASE_TIMEOUT, until_members_run};
+use super::switchover;
 use crate::claim;
 use crate::cli::{
     ABORT, Args, BESIDE, CLUSTER, DISCARD, DRY_RUN, MEMBER, RESUME, SET, SKIP_ARCHIVING, TARGET_LSN, TARGET_NAME,
     TARGET_TIME, TARGET_TIMELINE,
 };
-use crate::context::Context;
+use crate::context::{Context, Request};
 use crate::failure::Failure;
+use crate::follower::{Follower, Poll};
 use crate::format::Format;
 use crate::formation;
 use crate::members::{self, Columns, NamedCluster};
+use crate::outcome::describe_call_error;
 use crate::selection::{self, join_names};
 
 const ENDPOINT: Endpoint<Pitr> = Endpoint { path: "/tamada/pitr", parse: parse_pitr };
@@ -127,16 +134,53 @@ fn chosen_member<'c>(args: &Args, named: &'c NamedCluster) -> Result<(&'c Member
 }
 
 async fn abort(ctx: &mut Context, args: &Args, named: &NamedCluster, pitr: &Pitr) -> Result<(), Failure> {
-    let question = format!("Are you sure you want to abort the recovery of {} to {}?", pitr.member, pitr.plan.target);
+    let mut question =
+        format!("Are you sure you want to abort the recovery of {} to {}?", pitr.member, pitr.plan.target);
+    // A released agent would accept an abort that leads to no primary.
+    let candidate = match (abort_obstacle(&named.cluster), args.text(MEMBER).map(MemberName::new)) {
+        (None, _) => None,
+        (Some(obstacle), Some(name)) if obstacle.yields_to_failover(&name) => {
+            question = format!("Abort the recovery and promote {name}, without the commits that it may lack?");
+            Some(name)
+        }
+        (Some(obstacle), _) => {
+            let refusal = Failure::Command(format!("The recovery cannot be aborted: {obstacle}"));
+            return Err(refusal.with_hints([obstacle.remedy()]));
+        }
+    };
     selection::confirm(ctx, args, &question, "The recovery was not aborted").await?;
-    let pitr = change(ctx, named, pitr, "abort").await?;
+    let request = json!({"action": "abort", "id": pitr.id, "member": candidate.as_ref().map(MemberName::as_str)});
+    let pitr = ENDPOINT.post_to_any(ctx, named, |_, member| member.supports_pitr, &request).await?;
     ctx.console.print("The recovery is aborted. The members start with the data that they had before.");
     if !pitr.overwritten.is_empty() {
         let names = join_names(&pitr.overwritten);
         ctx.console
             .print(format_args!("The data of {names} was overwritten, and is replaced once there is a primary."));
     }
+    if let Some(candidate) = &candidate {
+        fail_over(ctx, named, candidate).await?;
+    }
     until_members_run(ctx, named).await
+}
+
+/// Requests a manual failover until there is a leader. The candidate refuses it while it is starting.
+async fn fail_over(ctx: &mut Context, named: &NamedCluster, candidate: &MemberName) -> Result<(), Failure> {
+    let body = json!({"candidate": candidate.as_str()});
+    let hint = format!("{} failover {} --candidate {}", ctx.prog, named.scope, shell_word(candidate.as_str()));
+    let attempt = async |ctx: &mut Context, now: NamedCluster| {
+        if !now.cluster.is_unlocked() {
+            return Ok(Poll::Done(()));
+        }
+        let timeout = switchover::request_timeout(&now);
+        let request = Request { method: Method::POST, path: "/failover", body: Some(&body), timeout };
+        let cause = match ctx.call(selection::member(&now.cluster, candidate)?, request).await {
+            Ok(response) if response.status == 200 => return Ok(Poll::Done(())),
+            Ok(response) => response.text().to_string(),
+            Err(error) => describe_call_error(error),
+        };
+        Ok(Poll::Waiting(Failure::Command(format!("{candidate} was not promoted: {cause}")).with_hints([hint.clone()])))
+    };
+    Follower::new(PHASE_TIMEOUT).every(Duration::from_secs(1)).until(ctx, named, attempt).await
 }
 
 async fn change(ctx: &Context, named: &NamedCluster, pitr: &Pitr, action: &str) -> Result<Pitr, Failure> {

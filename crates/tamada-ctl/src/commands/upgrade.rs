@@ -156,6 +156,8 @@ async fn change(
     action: &str,
 ) -> Result<(), Failure> {
     let UpgradePlan { id, from, to, .. } = upgrade.plan;
+    let is_unfinished = upgrade.phase.is_committed()
+        && !matches!(upgrade.phase, UpgradePhase::Finalized | UpgradePhase::StoppingForRollback);
     let ends_rollback = action == ABORT && named.cluster.lost_reserve().is_some();
     let question = match action {
         ABORT if ends_rollback => format!("Return to version {to}, and discard every commit since the rollback?"),
@@ -163,8 +165,11 @@ async fn change(
         ROLLBACK => format!("Return to version {from}, and discard every commit since the upgrade?"),
         _ => format!("Remove the data of version {from}, and stay on version {to} for good?"),
     };
+    if let Some(obstacle) = named.cluster.rollback_obstacle().filter(|_| action == ROLLBACK && is_unfinished) {
+        return Err(Failure::Command(format!("{obstacle}; {}", obstacle.remedy())));
+    }
     // While the agents work, the phase may change before the request arrives.
-    let is_open = action == FINALIZE || action == ROLLBACK && upgrade.reserve.is_some();
+    let is_open = action == FINALIZE || action == ROLLBACK;
     if upgrade.phase.is_active() || upgrade.phase == UpgradePhase::Completed && is_open || ends_rollback {
         ctx.console.print(headline(upgrade));
         selection::confirm(ctx, args, &question, "Nothing was changed").await?;

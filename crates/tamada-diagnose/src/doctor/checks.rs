@@ -88,7 +88,7 @@ pub fn run(observed: &Observed, limits: Limits) -> Vec<Outcome> {
             Some(cluster) => {
                 let input = Input { scope: &observed.scope, dcs: &observed.dcs, cluster, limits };
                 let passed = check(&input, &mut findings);
-                upgrade::excuse_reserve(&input, &mut findings);
+                upgrade::excuse_stopped(&input, &mut findings);
                 passed
             }
             None if let ("certificates", Some((file, at))) = (*name, &observed.expired_here) => {

@@ -84,6 +84,8 @@ codes! {
     Pitr = "pitr",
     Upgrade = "upgrade",
     UpgradeReserve = "upgrade-reserve",
+    MissedUpgrade = "missed-upgrade",
+    WayBackLost = "way-back-lost",
     Paused = "paused",
     FailoverImpossible = "failover-impossible",
     FastFailoverInactive = "fast-failover-inactive",

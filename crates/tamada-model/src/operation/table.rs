@@ -79,7 +79,7 @@ impl Action {
             Self::Backup         => [N,  Y,  Y,  N,  Y,  Y,  Y,  Y,  Y],
             Self::RotatePassword => [N,  Y,  Y,  N,  Y,  Y,  Y,  Y,  Y],
             Self::EditHba        => [Y,  Y,  Y,  Y,  Y,  Y,  Y,  Y,  Y],
-            Self::RollingRestart => [N,  N,  N,  N,  Y,  N,  Y,  Y,  N],
+            Self::RollingRestart => [N,  N,  N,  N,  Y,  Y,  Y,  Y,  N],
             Self::BackupsSetup   => [N,  N,  N,  N,  Y,  N,  Y,  Y,  N],
             Self::BackupsStanza  => [N,  N,  N,  N,  Y,  Y,  Y,  Y,  N],
             Self::RemoveMember   => [N,  N,  N,  N,  Y,  N,  Y,  Y,  N],
@@ -201,12 +201,17 @@ impl Cluster {
             false => "wait for it; the upgrade command follows it",
         };
         let remedy = match ongoing {
+            Ongoing::Recovery if self.active_pitr().is_some_and(|key| !key.value.overwritten.is_empty()) => {
+                "finish it with pitr --resume; the why command shows whether it can still be aborted"
+            }
             Ongoing::Recovery => "finish it with pitr --resume, or end it with pitr --abort",
             Ongoing::UpgradeCheck | Ongoing::UpgradePreparing | Ongoing::UpgradeStopped | Ongoing::UpgradeFinishing => {
                 end_upgrade
             }
-            Ongoing::Reserve => "end it with upgrade --finalize or upgrade --rollback",
-            Ongoing::Unfinalized => "end it with upgrade --finalize",
+            Ongoing::Reserve if self.rollback_obstacle().is_none() => {
+                "end it with upgrade --finalize or upgrade --rollback"
+            }
+            Ongoing::Reserve | Ongoing::Unfinalized => "end it with upgrade --finalize",
             Ongoing::Leaving => "repeat member remove, which shows what the removal waits for",
             Ongoing::Claimed => {
                 "wait for it, or interrupt it there; if it has died, repeat it, or wait a minute for its claim to lapse"

@@ -1,5 +1,6 @@
 //! Follows a point-in-time recovery through its phases, and asks before the promotion.
 
+use tamada_diagnose::way_back::abort_obstacle;
 use tamada_model::{Cluster, Lsn, Member, MemberName, Pitr, PitrPhase, Role};
 use tamada_net::clock::Deadline;
 use tamada_wire::rest::parse_progress;
@@ -16,13 +17,16 @@ use crate::selection::join_names;
 /// Returns when the recovery is complete, or needs a decision that the operator has not made.
 pub async fn to_the_end(ctx: &mut Context, args: &Args, named: &NamedCluster, id: u64) -> Result<(), Failure> {
     let command = format!("{} pitr {}", ctx.prog, named.scope);
-    let choices = format!("continue with: {command} --resume; or go back with: {command} --abort");
-    ctx.if_interrupted =
-        Some(Failure::Command(format!("Interrupted, but the agents go on with the recovery\nHint: {choices}")));
+    let interrupted = |choices: &str| {
+        Some(Failure::Command(format!("Interrupted, but the agents go on with the recovery\nHint: {choices}")))
+    };
+    ctx.if_interrupted = interrupted(&choices(&named.cluster, &command));
     let (mut steps, mut next_progress) = (Steps::of(None), Deadline::after(PROGRESS_INTERVAL));
     let check = async |ctx: &mut Context, named: NamedCluster| {
         let pitr = named.cluster.pitr.as_ref().map(|key| &key.value).filter(|pitr| pitr.id == id);
         let pitr = pitr.ok_or_else(|| Failure::command("Another request has replaced this recovery"))?;
+        let choices = choices(&named.cluster, &command);
+        ctx.if_interrupted = interrupted(&choices);
         let is_new = steps.show_phase(ctx, step(&named.cluster, pitr));
         let error = pitr.error.as_deref();
         match (pitr.phase, named.cluster.member(&pitr.member)) {
@@ -42,7 +46,10 @@ pub async fn to_the_end(ctx: &mut Context, args: &Args, named: &NamedCluster, id
             }
             (_, None) => {
                 let member = &pitr.member;
-                return Err(Failure::Command(format!("The agent of {member} is gone\nHint: start it, and {choices}")));
+                return Err(Failure::Command(format!(
+                    "The agent of {member} is gone\nHint: run the command with the target and another --member; or start \
+                     it, and {choices}"
+                )));
             }
             (PitrPhase::AtTarget, Some(member)) => {
                 if !wants_promotion(ctx, args, pitr, member).await? {
@@ -67,12 +74,21 @@ pub async fn to_the_end(ctx: &mut Context, args: &Args, named: &NamedCluster, id
         }
         Ok(Poll::Working)
     };
-    let goes_on = format!("the agents go on with the recovery when the DCS is back; then {choices}");
+    let goes_on =
+        format!("the agents go on with the recovery when the DCS is back; then continue with: {command} --resume");
     let named = Follower::new(PHASE_TIMEOUT).with_outage_hint(goes_on).until(ctx, named, check).await?;
     ctx.if_interrupted = None;
     until_members_run(ctx, &named).await?;
     print(ctx, "The recovery is complete. The leader takes a new backup now.");
     Ok(())
+}
+
+/// What the operator can do now. `command` is `tamadactl pitr SCOPE`.
+fn choices(cluster: &Cluster, command: &str) -> String {
+    match abort_obstacle(cluster) {
+        None => format!("continue with: {command} --resume; or go back with: {command} --abort"),
+        Some(obstacle) => format!("continue with: {command} --resume; there is no way back, because {obstacle}"),
+    }
 }
 
 fn has_primary(named: &NamedCluster) -> bool {

@@ -1,7 +1,8 @@
 //! Describes a point-in-time recovery before it starts: its steps, and what is lost.
 
 use serde_json::Value;
-use tamada_model::{Cluster, Member, MemberName, Pitr, PitrPhase, RecoveryTarget, Role, WalBytes};
+use tamada_diagnose::way_back::race_settings;
+use tamada_model::{Cluster, MemberName, Pitr, PitrPhase, RecoveryTarget, Role, WalBytes};
 use tamada_wire::time;
 
 use crate::members::NamedCluster;
@@ -40,7 +41,7 @@ pub fn describe(named: &NamedCluster, pitr: &Pitr, response: &Value) -> String {
         RecoveryTarget::Lsn(_) | RecoveryTarget::Time(_) | RecoveryTarget::Name(_) => String::new(),
     };
     lines.push(format!("Lost: every transaction after {target}{amount}. The cluster was last at {position}."));
-    lines.push(way_back(cluster, pitr, leader));
+    lines.push(way_back(cluster, pitr));
     if archives.is_none() && cluster.active_pitr().is_none() {
         lines.push(format!("WAL that is not archived cannot be replayed, and the restore deletes it on {member}."));
     }
@@ -49,31 +50,22 @@ pub fn describe(named: &NamedCluster, pitr: &Pitr, response: &Value) -> String {
     lines.join("\n")
 }
 
-/// The members to whose data an abort would return. While there is a primary, only those that follow it count.
-fn way_back(cluster: &Cluster, pitr: &Pitr, primary: Option<&Member>) -> String {
-    let has_present_data = |member: &Member| match primary {
-        Some(primary) => {
-            member.role == Some(Role::Primary) || (member.is_streaming() && member.timeline == primary.timeline)
-        }
-        None => member.role != Some(Role::Uninitialized),
-    };
-    let mut members = Vec::new();
-    for (name, member) in &cluster.members {
-        if *name == pitr.member
-            || pitr.overwritten.contains(name)
-            || member.tags.nofailover()
-            || !has_present_data(member)
-        {
-            continue;
-        }
-        members.push(match member.xlog_location.map(|position| cluster.status.optime - position) {
+/// The members to whose data an abort would return.
+fn way_back(cluster: &Cluster, pitr: &Pitr) -> String {
+    let with_lag = |name: &MemberName| {
+        let position =
+            cluster.member(name).and_then(|member| member.stopped_at.map(|at| at.lsn).or(member.xlog_location));
+        match position.map(|position| cluster.status.optime - position) {
             Some(lag) if lag.bytes() == 0 => name.to_string(),
             Some(lag) => format!("{name} ({} behind)", lag.pretty()),
             None => format!("{name} (position unknown)"),
-        });
-    }
-    match members.as_slice() {
-        [] => "No other member has the present data and may lead, so --abort cannot return to it.".into(),
-        members => format!("Until the promotion, --abort returns to the data of {}.", members.join(", ")),
+        }
+    };
+    match cluster.electable_after_restore_of(&pitr.member, &race_settings(cluster)) {
+        Ok(members) => {
+            let members: Vec<String> = members.iter().map(with_lag).collect();
+            format!("Until the promotion, --abort returns to the data of {}.", members.join(", "))
+        }
+        Err(obstacle) => format!("Once the restore has begun, --abort cannot return to the present data: {obstacle}."),
     }
 }

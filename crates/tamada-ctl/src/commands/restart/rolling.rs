@@ -19,6 +19,7 @@ use tamada_model::{Action, CandidateRule, MemberName, PendingRestart};
 
 use crate::claim;
 use crate::cli::{ALL, Args, TIMEOUT};
+use crate::commands::operation::left_behind;
 use crate::commands::reload::loop_wait;
 use crate::commands::switchover;
 use crate::context::{Context, Request};
@@ -45,9 +46,13 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     // A rolling restart covers one Citus group.
     ctx.group(args)?;
     let Selection { clusters, members } = selection::choose_by_role(ctx, args).await?;
-    let named = clusters.of(&members[0]).clone();
+    let whole = clusters.of(&members[0]);
     let action = Action::RollingRestart;
-    claim::check(ctx, &named, action.command())?;
+    claim::check(ctx, whole, action.command())?;
+    for name in whole.cluster.members.keys().filter(|name| whole.cluster.stays_stopped(name)) {
+        ctx.console.print(format!("Left out: {}", left_behind(&ctx.prog, whole, name)));
+    }
+    let named = without_stopped(whole.clone());
     let refused = |reason| Failure::Command(format!("No member was restarted: {reason}"));
     let leader = undisturbed_leader(&named).map_err(refused)?.clone();
     let before = settled_statuses(ctx, &named).await.map_err(refused)?;
@@ -98,6 +103,14 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let now = ctx.read_again(&named).await?;
     members::show(&mut ctx.console, &now, Format::Pretty, Columns::AsNeeded);
     Ok(())
+}
+
+/// A member that stays stopped on purpose has nothing to restart, and reads the configuration when it starts.
+fn without_stopped(mut named: NamedCluster) -> NamedCluster {
+    let mut members = named.cluster.members.clone();
+    members.retain(|name, _| !named.cluster.stays_stopped(name));
+    named.cluster.members = members;
+    named
 }
 
 /// In pause, or while `/sync` is outdated, no member would replace a leader whose restart fails. A switchover would
@@ -259,7 +272,8 @@ impl Rolling<'_> {
 
     /// Outlasts an outage of the DCS, as the waits within a step do.
     async fn read(&self, ctx: &mut Context) -> Result<NamedCluster, String> {
-        Follower::new(self.timeout()).until(ctx, self.named, async |_, now| Ok(Poll::Done(now))).await.map_err(reason)
+        let read = async |_: &mut Context, now| Ok(Poll::Done(without_stopped(now)));
+        Follower::new(self.timeout()).until(ctx, self.named, read).await.map_err(reason)
     }
 
     async fn read_unchanged_cluster(&self, ctx: &mut Context) -> Result<NamedCluster, String> {

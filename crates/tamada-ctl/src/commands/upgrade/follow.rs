@@ -18,7 +18,8 @@ pub async fn to_the_end(ctx: &mut Context, named: &NamedCluster, first: &Upgrade
     if last.phase != UpgradePhase::Checked {
         until_members_run(ctx, named).await?;
     }
-    conclude(ctx, named, &last);
+    let now = ctx.read_again(named).await?;
+    conclude(ctx, &now, &last);
     Ok(())
 }
 
@@ -28,7 +29,7 @@ pub fn conclude(ctx: &mut Context, named: &NamedCluster, upgrade: &Upgrade) {
         let label = if upgrade.phase == UpgradePhase::Aborted { "Why" } else { "Warning" };
         print(ctx, &format!("{label}: {}", one_line(error)));
     }
-    if let Some(next) = next_step(upgrade, &command(ctx, named)) {
+    if let Some(next) = next_step(&named.cluster, upgrade, &command(ctx, named)) {
         print(ctx, &format!("Next: {next}"));
     }
 }
@@ -44,7 +45,7 @@ pub async fn phases(ctx: &mut Context, named: &NamedCluster, first: &Upgrade) ->
         let estimate = upgrade.members.values().find_map(|report| report.check.estimate);
         let lines = reports(upgrade).into_iter().chain(estimate.map(|time| plan::estimate(time, max_pause)));
         lines.filter(|line| !is_rollback && shown.insert(line.clone())).for_each(|line| print(ctx, &line));
-        let next = next_step(upgrade, &command).unwrap_or_default();
+        let next = next_step(&named.cluster, upgrade, &command).unwrap_or_default();
         ctx.if_interrupted = Some(Failure::Command(format!("Interrupted, but the agents go on\nHint: {next}")));
         upgrade.phase.is_active() && steps.show_phase(ctx, format!("{}: {}", upgrade.phase.text(), state(upgrade)))
     };
@@ -60,7 +61,7 @@ pub async fn phases(ctx: &mut Context, named: &NamedCluster, first: &Upgrade) ->
             // These take as long as the database needs. The leader's agent ends them if they make no progress.
             Checking | Upgrading | Linking | Finishing if !now.cluster.is_unlocked() => Poll::Working,
             phase => {
-                let next = next_step(upgrade, &command).unwrap_or_default();
+                let next = next_step(&now.cluster, upgrade, &command).unwrap_or_default();
                 Poll::Waiting(stalled(ctx, named, "upgrade", phase.text(), &next))
             }
         })

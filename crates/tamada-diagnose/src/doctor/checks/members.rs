@@ -1,6 +1,8 @@
 //! The checks of the members' states and of the network between them.
 
-use tamada_model::{Code as WhyCode, Duplicate, PeerResponse, PeerStatus, Severity, SynchronousMode, shell_word};
+use tamada_model::{
+    Code as WhyCode, DataState, Duplicate, NoWayBack, PeerResponse, PeerStatus, Severity, SynchronousMode, shell_word,
+};
 use tamada_wire::rest::MemberWhy;
 use tamada_wire::time::ZonedTime;
 
@@ -8,7 +10,7 @@ use super::{Input, facts};
 use crate::doctor::finding::{Code, Findings, Status};
 use crate::doctor::observe::MemberFacts;
 use crate::tls_hint;
-use crate::upgrade::{interrupting, is_reserve};
+use crate::upgrade::interrupting;
 
 pub fn states(input: &Input<'_>, findings: &mut Findings) -> String {
     let (scope, keys) = (input.scope, &input.cluster.keys);
@@ -25,6 +27,12 @@ pub fn states(input: &Input<'_>, findings: &mut Findings) -> String {
     } else if keys.is_unlocked() {
         let message = "no member holds the leader lock";
         findings.add(Status::Critical, Code::NoLeader, message).hint(format!("tamadactl why {scope}"));
+    }
+    way_back(input, findings);
+    for name in keys.members.keys().filter(|name| keys.data_state(name) == DataState::MissedUpgrade) {
+        let message = format!("{name} {}, and stays stopped", DataState::MissedUpgrade.describe());
+        let hint = format!("tamadactl reinit {scope} {}", shell_word(name.as_str()));
+        findings.add(Status::Warning, Code::MissedUpgrade, message).on(name.as_str()).hint(hint);
     }
     for (name, entry) in keys.lost_members() {
         let since = entry.lost_since.map(|at| format!(" since {}", ZonedTime::utc(at).format(super::hosts::DATE)));
@@ -59,6 +67,22 @@ pub fn states(input: &Input<'_>, findings: &mut Findings) -> String {
     super::services::services(input, findings);
     let leader = keys.leader_name().map(ToString::to_string).unwrap_or_default();
     format!("{leader} is the leader, and every member is running ({} in all)", keys.members.len())
+}
+
+/// An upgrade without a reserve and a confirmed promotion have no way back by the operator's choice.
+fn way_back(input: &Input<'_>, findings: &mut Findings) {
+    let keys = &input.cluster.keys;
+    let obstacles = [
+        ("pitr --abort", keys.abort_obstacle(&input.cluster.settings)),
+        ("upgrade --rollback", keys.rollback_obstacle()),
+    ];
+    for (command, obstacle) in obstacles {
+        let is_lost = |obstacle: &NoWayBack| !matches!(obstacle, NoWayBack::NoReserve | NoWayBack::BeingPromoted(_));
+        if let Some(obstacle) = obstacle.filter(is_lost) {
+            let message = format!("{command} would be refused: {obstacle}");
+            findings.add(Status::Warning, Code::WayBackLost, message).hint(obstacle.remedy());
+        }
+    }
 }
 
 /// A warning of `why` that no check looks for, so that `doctor` never passes a member that reports a problem.
@@ -229,7 +253,8 @@ pub fn network(input: &Input<'_>, findings: &mut Findings) -> String {
                 findings.not_checked_on(name, &format!("it has not seen {other} in the DCS yet"));
                 continue;
             };
-            let is_stopped = is_reserve(&input.cluster.keys, other) || interrupting(&input.cluster.keys).is_some();
+            let is_stopped =
+                input.cluster.keys.stays_stopped(&other.into()) || interrupting(&input.cluster.keys).is_some();
             let postgres_error = if is_stopped { &None } else { &peer.postgres_error };
             let ports = [("the REST API", "restapi", &peer.rest_error), ("PostgreSQL", "postgresql", postgres_error)];
             for (service, section, error) in ports {

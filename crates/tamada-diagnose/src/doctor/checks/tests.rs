@@ -753,4 +753,17 @@ fn the_reserve_of_an_upgrade_is_one_warning_with_its_cure() {
     assert!(in_phase("completed").text().contains("--finalize"));
     assert_eq!(in_phase("linking").findings()[0], "critical upgrade");
     assert_eq!(in_phase("finalized").findings()[0], "warning postgres-not-running");
+
+    let with_data = |phase, data| {
+        let mut case = in_phase(phase);
+        case.cluster().keys.members.insert("c".into(), Member { data: Some(data), ..Member::default() }.into());
+        case
+    };
+    assert!(with_data("completed", tamada_model::DataState::Reserve).text().contains("--rollback"));
+    let emptied = || with_data("completed", tamada_model::DataState::Absent);
+    assert_eq!(emptied().findings(), ["warning upgrade-reserve", "warning way-back-lost"]);
+    assert!(!emptied().text().contains("or go back"));
+    let missed = || with_data("finalized", tamada_model::DataState::MissedUpgrade);
+    assert_eq!(missed().findings(), ["warning missed-upgrade"]);
+    assert!(missed().text().contains("tamadactl reinit"));
 }

@@ -2,7 +2,7 @@
 
 use super::Input;
 use crate::doctor::finding::{Code, Findings, Status};
-use crate::upgrade::{is_reserve, next_step, state, unfinished};
+use crate::upgrade::{next_step, state, unfinished};
 
 pub fn progress(input: &Input<'_>, findings: &mut Findings) {
     let Some(upgrade) = unfinished(&input.cluster.keys) else { return };
@@ -19,13 +19,13 @@ pub fn progress(input: &Input<'_>, findings: &mut Findings) {
         None if phase.is_active() => findings.add(Status::Note, Code::Upgrade, message("is in progress")),
         None => findings.add(Status::Warning, Code::Upgrade, message("is not finalized")),
     };
-    finding.hint = next_step(upgrade, &format!("tamadactl upgrade {}", input.scope));
+    finding.hint = next_step(&input.cluster.keys, upgrade, &format!("tamadactl upgrade {}", input.scope));
 }
 
-/// Removes the findings that only repeat that the reserve is stopped.
-pub fn excuse_reserve(input: &Input<'_>, findings: &mut Findings) {
+/// Removes the findings that only repeat that a member stays stopped on purpose.
+pub fn excuse_stopped(input: &Input<'_>, findings: &mut Findings) {
     findings.retain(|finding| {
         !(matches!(finding.code, Some(Code::PostgresNotRunning | Code::NotChecked))
-            && matches!(&finding.members[..], [name] if is_reserve(&input.cluster.keys, name)))
+            && matches!(&finding.members[..], [name] if input.cluster.keys.stays_stopped(&name.as_str().into())))
     });
 }
