@@ -17,6 +17,7 @@ use http_body_util::Full;
 use hyper::body::Bytes;
 use hyper::header::{CONNECTION, CONTENT_TYPE, HOST, HeaderValue, USER_AGENT};
 use hyper::{HeaderMap, Method, Version};
+use rustix::net::sockopt;
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::timeout;
 
@@ -30,6 +31,8 @@ use url::Address;
 
 /// A kept connection that fails this soon was closed before the request. A later failure is the server's answer to it.
 const REPEAT_WITHIN: Duration = Duration::from_secs(1);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
+const KEEPALIVE_PROBES: u32 = 5;
 
 #[derive(Clone, Debug)]
 pub struct Request {
@@ -201,7 +204,7 @@ async fn connect(
     deadline: Deadline,
 ) -> Result<Connection, RequestError> {
     let stream = connect_to_any(candidates, deadline).await.map_err(not_sent)?;
-    stream.set_nodelay(true).map_err(not_sent)?;
+    set_socket_options(&stream).map_err(not_sent)?;
     let peer = stream.peer_addr().map_err(not_sent)?;
     let stream: Box<dyn Stream> = match tls {
         Some(tls) => {
@@ -210,6 +213,16 @@ async fn connect(
         None => Box::new(stream),
     };
     Connection::new(stream, peer).await.map_err(not_sent)
+}
+
+/// A request may wait minutes for its response, as a restart does. Without keepalive probes, it would wait that long for
+/// a host that has lost power, even once the host is back. A server that is only slow answers them in its kernel.
+fn set_socket_options(stream: &TcpStream) -> std::io::Result<()> {
+    stream.set_nodelay(true)?;
+    sockopt::set_tcp_keepidle(stream, KEEPALIVE_INTERVAL)?;
+    sockopt::set_tcp_keepintvl(stream, KEEPALIVE_INTERVAL)?;
+    sockopt::set_tcp_keepcnt(stream, KEEPALIVE_PROBES)?;
+    Ok(sockopt::set_socket_keepalive(stream, true)?)
 }
 
 /// Connects to the first address that accepts. Each gets a share of the time, so that one that drops packets leaves some
