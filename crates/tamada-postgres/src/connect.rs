@@ -91,9 +91,14 @@ impl Connector {
         statement_timeout: StatementTimeout,
         database: Option<&str>,
     ) -> Result<Client, PgError> {
+        let target = self.local_target(name, statement_timeout, database);
+        self.log_in(target, &self.config.get().superuser.former_passwords).await
+    }
+
+    pub fn local_target(&self, name: &str, statement_timeout: StatementTimeout, database: Option<&str>) -> Target {
         let config = self.config.get();
         let (host, port) = self.local_address(Protocol::Sql);
-        let target = Target {
+        Target {
             host,
             port,
             application_name: format!("Patroni {name}"),
@@ -109,16 +114,18 @@ impl Connector {
             local: true,
             database: database.unwrap_or(&config.database).to_owned(),
             ..target_for(&config.superuser)
-        };
-        self.log_in(target, &config.superuser.former_passwords).await
+        }
     }
 
     /// A replication session on the local server.
     pub async fn connect_replication_locally(&self) -> Result<Client, PgError> {
+        self.log_in(self.local_replication_target(), &self.config.get().replication.former_passwords).await
+    }
+
+    pub fn local_replication_target(&self) -> Target {
         let config = self.config.get();
         let (host, port) = self.local_address(Protocol::Replication);
-        let target = Target { host, port, local: true, ..replication_target(&config, &config.replication) };
-        self.log_in(target, &config.replication.former_passwords).await
+        Target { host, port, local: true, ..replication_target(&config, &config.replication) }
     }
 
     /// Where the local server listens now.

@@ -1,13 +1,16 @@
 //! The steps of a major upgrade on this member. `jobs.rs` has their order.
 
 mod archive;
+mod as_member;
 mod check;
 mod directories;
 mod finish;
+mod huge_pages;
 mod inventory;
 mod jobs;
 pub(crate) mod manifest;
 pub mod marker;
+mod needs;
 mod pg_upgrade;
 mod programs;
 mod servers;

@@ -1,5 +1,7 @@
 //! The check on each member, while PostgreSQL serves clients. It reads the data directory, and writes only beside it.
 
+use std::path::Path;
+
 use tamada_model::{PgMajor, UpgradeCheck, UpgradePlan, UpgradeStage};
 use tamada_pg_client::pooler;
 
@@ -14,7 +16,6 @@ use crate::storage::{self, tree};
 use crate::tools::{self, Tool};
 use crate::{PgError, setup};
 
-/// Any member may be the primary that gathers the statistics.
 const PROGRAMS: [&str; 7] = ["pg_upgrade", "pg_resetwal", "pg_dump", "pg_dumpall", "pg_restore", "psql", "vacuumdb"];
 const EMPTY_CLUSTER_BYTES: u64 = 32 << 20;
 const SLOTS: &str = "SELECT slot_name FROM pg_replication_slots s WHERE slot_type = 'logical' AND NOT temporary";
@@ -53,10 +54,16 @@ impl Step<'_> {
 
     async fn run_checks(&self, plan: UpgradePlan, is_leader: bool) -> Result<UpgradeCheck, PgError> {
         let (mut warnings, mut estimate) = (Vec::new(), None);
+        let inventory = self.inventory().await?;
+        if let Some(place) = &inventory.citus {
+            return Err(refused(format!(
+                "{place} has Citus, whose metadata pg_upgrade does not carry over: upgrade by hand, with \
+                 citus_prepare_pg_upgrade() and citus_finish_pg_upgrade()"
+            )));
+        }
         self.check_new_programs(plan.to).await?;
         self.check_new_parameters(plan.to).await?;
         let pgbackrest = self.check_archive_commands(&mut warnings).await?;
-        let inventory = self.inventory().await?;
         if is_leader {
             self.check_primary(&plan, &mut warnings).await?;
             warnings.extend(version_warnings(&plan));
@@ -80,14 +87,13 @@ impl Step<'_> {
             if let Some(program) = pgbackrest {
                 warnings.extend(trial.try_pgbackrest(program).await?);
             }
-            let outdated = trial.try_new_version().await?;
+            let outdated = Box::pin(trial.try_as_member(&mut warnings)).await?;
             if is_leader && !outdated.is_empty() && !plan.options.update_extensions {
                 warnings
                     .push(format!("these extensions keep their version until you update them: {}", list(&outdated)));
             }
             if is_leader {
-                trial.initdb(plan.from, &trial.directory(plan.from)).await?;
-                estimate = Some(trial.rehearse().await?);
+                estimate = Some(Box::pin(trial.rehearse()).await?);
             }
         }
         if is_leader && !plan.options.check_only {
@@ -105,6 +111,13 @@ impl Step<'_> {
     }
 
     async fn check_new_programs(&self, to: PgMajor) -> Result<(), PgError> {
+        if ["/usr/bin", "/bin"].iter().any(|shared| self.tools.directory() == Path::new(shared)) {
+            return Err(refused(format!(
+                "the programs in {} leave no place for a second version: first change to PGDG's packages of this \
+                 version, and set postgresql.bin_dir to /usr/pgsql-{{major}}/bin",
+                self.tools.location()
+            )));
+        }
         if !self.tools.follows_data() {
             return Err(refused(format!(
                 "postgresql.bin_dir ({}) has no {{major}}: run `tamada init migrate`, or write it like \

@@ -1,6 +1,6 @@
 //! Reads from the running server what the new version must match or provide.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde_json::Value;
@@ -8,6 +8,7 @@ use tamada_model::PgMajor;
 use tamada_pg_client::{Client, Rows};
 
 use super::Step;
+use super::needs::Needs;
 use crate::PgError;
 use crate::connect::StatementTimeout;
 
@@ -15,10 +16,8 @@ pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 const CLUSTER: &str = "SELECT to_jsonb(d), pg_encoding_to_char(encoding), pg_get_userbyid(10), \
     current_setting('data_checksums')::bool, pg_size_bytes(current_setting('wal_segment_size')), \
-    current_setting('data_directory_mode') = '0750', current_setting('hba_file') \
+    current_setting('data_directory_mode') = '0750', current_setting('shared_preload_libraries') \
     FROM pg_database d WHERE datname = 'template0'";
-const LIBRARIES: &str =
-    "SELECT probin FROM pg_proc WHERE prolang = 13 AND oid >= 16384 AND probin IS NOT NULL GROUP BY 1";
 const SIZES: &str = "SELECT (SELECT sum(pg_total_relation_size(oid)) FROM pg_class \
     WHERE relkind = 'r' AND oid < 16384 AND relname <> 'pg_largeobject') + 8192 * count(*) FROM pg_class";
 
@@ -27,14 +26,14 @@ pub(super) struct Inventory {
     /// The role that initdb has created, which need not be the agent's superuser.
     pub install_user: String,
     pub databases: Vec<String>,
-    /// Each with a database that uses it.
-    pub libraries: BTreeMap<String, String>,
+    pub needs: Needs,
     /// Names and versions.
     pub extensions: BTreeSet<(String, String)>,
     /// The size of the catalogs, and of the relations when they are empty.
     pub schema_bytes: u64,
     pub segment_bytes: u64,
-    pub hba_file: String,
+    /// Where Citus was found.
+    pub citus: Option<String>,
     template0: Value,
     encoding: String,
     has_checksums: bool,
@@ -47,6 +46,11 @@ pub(super) async fn rows(client: &mut Client, sql: &str) -> Result<Rows, PgError
 
 pub(super) async fn names(client: &mut Client, sql: &str) -> Result<Vec<String>, PgError> {
     Ok(rows(client, sql).await?.iter().map(|row| row.text(0)).collect())
+}
+
+/// An extension's name, or a library's as in `"$libdir/citus.so"`.
+fn is_citus(name: &str) -> bool {
+    name.rsplit('/').next().is_some_and(|file| file.trim_matches([' ', '"']).starts_with("citus"))
 }
 
 impl Step<'_> {
@@ -71,16 +75,18 @@ impl Step<'_> {
             has_checksums: row.boolean(3),
             segment_bytes: row.number(4).unwrap_or_default(),
             has_group_access: row.boolean(5),
-            hba_file: row.text(6),
+            citus: row.text(6).split(',').any(is_citus).then(|| "shared_preload_libraries".to_owned()),
             databases: self.databases().await?,
             ..Inventory::default()
         };
+        inventory.needs.add_defaults(&mut self.session(None).await?).await?;
         for database in &inventory.databases {
             let client = &mut self.session(Some(database)).await?;
-            inventory
-                .libraries
-                .extend(names(client, LIBRARIES).await?.into_iter().map(|name| (name, database.clone())));
+            let libraries = inventory.needs.add_database(client, database).await?;
             let extensions = rows(client, "SELECT extname, extversion FROM pg_extension").await?;
+            if libraries.iter().any(|name| is_citus(name)) || extensions.iter().any(|row| is_citus(&row.text(0))) {
+                inventory.citus = Some(format!("the database {database}"));
+            }
             inventory.extensions.extend(extensions.iter().map(|row| (row.text(0), row.text(1))));
             inventory.schema_bytes += client.query_row(SIZES).await?.number(0).unwrap_or(0);
         }

@@ -37,7 +37,8 @@ pub(super) fn isolated(program: &Path) -> Command {
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"PG")) {
         command.env_remove(name);
     }
-    command.env_remove("NOTIFY_SOCKET");
+    // The output is read, so it must not be translated.
+    command.env_remove("NOTIFY_SOCKET").env("LANGUAGE", "C");
     command
 }
 
@@ -96,12 +97,16 @@ impl Step<'_> {
         Ok(Program(name, command).args(["--no-password"]))
     }
 
+    pub(super) async fn run_program(&self, program: Program, marker: Option<&Marker>) -> Result<(), PgError> {
+        self.program_output(program, marker).await.map(drop)
+    }
+
     /// Runs the program for as long as it or a server works for it: one of `marker`, or else the member's own.
-    pub(super) async fn run_program(
+    pub(super) async fn program_output(
         &self,
         Program(name, command): Program,
         marker: Option<&Marker>,
-    ) -> Result<(), PgError> {
+    ) -> Result<child::Output, PgError> {
         tracing::debug!("running: {}", pasteable::command_line(&command));
         let (group, unwatched) = (std::sync::OnceLock::new(), CancelToken::default());
         let stalled =
@@ -113,7 +118,7 @@ impl Step<'_> {
             waited = stalled => return Err(PgError::Stalled(waited)),
         };
         if output.ok() {
-            return Ok(());
+            return Ok(output);
         }
         // pg_upgrade prints its errors to stdout, after the steps that were `ok`.
         let stdout = output.stdout.rsplit(" ok\n").next().unwrap_or_default();

@@ -23,8 +23,17 @@ pub(super) struct PrivateServer<'s> {
 impl PrivateServer<'_> {
     /// `-b` is the mode of `pg_upgrade`: it keeps OIDs, and runs no autovacuum.
     pub async fn start(&self) -> Result<(), PgError> {
+        self.start_with("--options=-b").await
+    }
+
+    /// Outside that mode, roles can be created, and can log in.
+    pub async fn start_for_clients(&self) -> Result<(), PgError> {
+        self.start_with("--options=").await
+    }
+
+    async fn start_with(&self, options: &str) -> Result<(), PgError> {
         let log = format!("--log={}", self.directory.join("server.log").display());
-        let Err(error) = self.pg_ctl(&["start", "--options=-b", &log]).await else { return Ok(()) };
+        let Err(error) = self.pg_ctl(&["start", options, &log]).await else { return Ok(()) };
         let (major, directory) = (self.major, self.directory.to_owned());
         Err(match self.step.files.run(move |_| Ok(with_reports(error, &[directory]))).await? {
             PgError::Exited { detail, .. } => refused(format!("PostgreSQL {major} does not start here: {detail}")),

@@ -9,31 +9,26 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use postgres_protocol::escape::escape_literal;
 use tamada_model::PgMajor;
 use tamada_model::document::scalar_text;
 use tamada_net::clock::mono;
-use tamada_pg_client::Client;
 
-use super::inventory::{Inventory, names, rows};
+use super::Step;
+use super::directories::create_private;
+use super::inventory::Inventory;
 use super::marker::Marker;
 use super::pg_upgrade::QUIET;
-use super::programs::{Program, quote};
+use super::programs::Program;
 use super::servers::PrivateServer;
-use super::{Step, refused};
 use crate::PgError;
 use crate::configure::files;
 use crate::configure::parameters::Parameters;
-use crate::connect::connect;
+use crate::storage::tree;
 
 /// What the schema and the slots need, and what a standby compares with `pg_control`.
 const INHERITED: &str = "shared_preload_libraries dynamic_library_path extension_control_path output_plugin_libraries \
     max_connections max_locks_per_transaction max_prepared_transactions max_wal_senders max_replication_slots \
     max_active_replication_origins max_stack_depth wal_level wal_log_hints";
-/// A rule that is only unusable without TLS has a type, and the included files are not copied.
-const HBA_ERRORS: &str = "SELECT format('line %s: %s', line_number, \
-    CASE WHEN error !~ 'SSL is disabled' THEN error ELSE 'invalid rule' END) \
-    FROM pg_hba_file_rules WHERE type IS NULL AND coalesce(error, '') !~ '^could not open'";
 
 pub(super) struct Trial<'t> {
     pub step: Step<'t>,
@@ -93,58 +88,17 @@ impl Trial<'_> {
         self.step.files.run(append).await
     }
 
-    fn server<'s>(&'s self, major: PgMajor, directory: &'s Path) -> PrivateServer<'s> {
+    pub fn server<'s>(&'s self, major: PgMajor, directory: &'s Path) -> PrivateServer<'s> {
         PrivateServer { step: self.step, marker: self.marker, major, directory }
-    }
-
-    /// Lets the new version load the cluster's libraries and read its `pg_hba.conf`. Returns the extensions that have
-    /// another default version there.
-    pub async fn try_new_version(&self) -> Result<Vec<String>, PgError> {
-        let (to, directory) = (self.marker.to, self.directory(self.marker.to));
-        let server = self.server(to, &directory);
-        server.start().await?;
-        let target = server.target();
-        for (library, database) in &self.inventory.libraries {
-            // Two versions of TimescaleDB cannot share a session. The names of its libraries contain the version.
-            if let Err(error) = connect(&target).await?.query(&format!("LOAD {}", escape_literal(library))).await {
-                return Err(refused(format!(
-                    "PostgreSQL {to} cannot load {library}, which the database {database} uses: {error}. Install the \
-                     same version of that extension for PostgreSQL {to}, or first update or drop the extension"
-                )));
-            }
-        }
-        let client = &mut connect(&target).await?;
-        let available = rows(client, "SELECT name, default_version FROM pg_available_extensions").await?;
-        let outdated = self.inventory.extensions.iter().filter_map(|(name, version)| {
-            let new = available.iter().find(|row| row.text(0) == *name).map_or("none".to_owned(), |row| row.text(1));
-            (new != *version).then(|| format!("{name} ({version}, new: {new})"))
-        });
-        let outdated = outdated.collect();
-        self.try_hba(client).await?;
-        server.stop().await.map(|()| outdated)
-    }
-
-    async fn try_hba(&self, client: &mut Client) -> Result<(), PgError> {
-        let (real, own) = (PathBuf::from(&self.inventory.hba_file), self.directory(self.marker.to).join("pg_hba.conf"));
-        // The view reads the file without a reload.
-        let (source, target) = (real.clone(), own.clone());
-        let replace = move |_: &_| {
-            let trust = fs::read(&target).map_err(PgError::file("reading", &target))?;
-            fs::read(&source).and_then(|rules| fs::write(target, rules)).map_err(PgError::file("copying", &source))?;
-            Ok(trust)
-        };
-        let trust = self.step.files.run(replace).await?;
-        let errors = names(client, HBA_ERRORS).await?;
-        if !errors.is_empty() {
-            let errors = quote(errors.iter().map(String::as_str));
-            return Err(refused(format!("PostgreSQL {} refuses {}: {errors}", self.marker.to, real.display())));
-        }
-        self.step.files.run(move |_| fs::write(&own, trust).map_err(PgError::file("writing", &own))).await
     }
 
     /// Returns how long `pg_upgrade` took on a copy of the schema.
     pub async fn rehearse(&self) -> Result<Duration, PgError> {
         let (old, new) = (self.directory(self.marker.from), self.directory(self.marker.to));
+        self.step.upgrade.with_marker(self.marker, |marker| tree::remove(&marker.trial_dir())).await?;
+        self.step.upgrade.with_marker(self.marker, |marker| create_private(&marker.trial_dir())).await?;
+        self.initdb(self.marker.from, &old).await?;
+        self.initdb(self.marker.to, &new).await?;
         let server = self.server(self.marker.from, &old);
         server.start().await?;
         self.copy_schema().await?;
