@@ -1,6 +1,6 @@
 //! The words for the state of a major upgrade, which `tamadactl`, `doctor` and the dashboard share.
 
-use tamada_model::{Cluster, Upgrade, UpgradePhase, UpgradePlan};
+use tamada_model::{Cluster, FollowUp, Upgrade, UpgradePhase, UpgradePlan};
 
 /// The upgrade that is in progress, or that waits to be finalized.
 pub fn unfinished(cluster: &Cluster) -> Option<&Upgrade> {
@@ -49,6 +49,20 @@ pub fn state(upgrade: &Upgrade) -> String {
             format!("the cluster has returned to version {from}, without the commits made on {to}")
         }
     }
+}
+
+/// Each follow-up with what is left of it, and what the operator can do. `command` is `tamadactl upgrade SCOPE`.
+pub fn follow_ups(upgrade: &Upgrade, command: &str) -> Vec<(FollowUp, String, String)> {
+    let describe = |(step, left): (&FollowUp, &String)| {
+        let hint = match step {
+            FollowUp::Statistics => "correct the quoted error; the primary's agent repeats ANALYZE".to_owned(),
+            FollowUp::ExtensionUpdates => "correct the quoted error; the primary's agent repeats the update".to_owned(),
+            FollowUp::OldExtensions => format!("update them with: {command} --update-extensions"),
+            FollowUp::Rebuilds => "do that on the primary; its agent notices it within 5 minutes".to_owned(),
+        };
+        (*step, if left.is_empty() { format!("{} has not ended yet", step.text()) } else { left.clone() }, hint)
+    };
+    upgrade.follow_ups.iter().map(describe).collect()
 }
 
 /// What the operator can do now. `command` is `tamadactl upgrade SCOPE`.

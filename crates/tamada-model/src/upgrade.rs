@@ -28,10 +28,50 @@ pub struct Upgrade {
     pub new_system_id: Option<SystemId>,
     /// The old primary's shutdown checkpoint. Known from `upgrading` on.
     pub checkpoint: Option<Lsn>,
-    /// Why an agent aborted the upgrade or gave up a rollback, or why the statistics are missing.
+    /// Why an agent aborted the upgrade or gave up a rollback, or [`Self::failed_follow_ups`].
     pub error: Option<String>,
     /// The system IDs that earlier upgrades and rollbacks have left behind.
     pub retired: Vec<SystemId>,
+    /// What this upgrade or an earlier one has left to do. The primary repeats it while no phase is active.
+    pub follow_ups: FollowUps,
+}
+
+/// For each follow-up that is not done, a sentence about what is left; empty until it has been tried.
+pub type FollowUps = BTreeMap<FollowUp, String>;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum FollowUp {
+    /// The agent analyzes the relations.
+    Statistics,
+    /// The agent updates the extensions, because the operator has asked for that.
+    ExtensionUpdates,
+    /// The operator has not asked, and extensions have a newer version.
+    OldExtensions,
+    /// The operator cures what `pg_upgrade` has warned of.
+    Rebuilds,
+}
+
+impl FollowUp {
+    pub const ALL: [Self; 4] = [Self::Statistics, Self::ExtensionUpdates, Self::OldExtensions, Self::Rebuilds];
+
+    /// Its name in the key.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Statistics => "statistics",
+            Self::ExtensionUpdates => "extension_updates",
+            Self::OldExtensions => "old_extensions",
+            Self::Rebuilds => "rebuilds",
+        }
+    }
+
+    pub fn text(self) -> &'static str {
+        match self {
+            Self::Statistics => "the gathering of statistics",
+            Self::ExtensionUpdates => "the update of the extensions",
+            Self::OldExtensions => "the search for outdated extensions",
+            Self::Rebuilds => "the search for objects to rebuild",
+        }
+    }
 }
 
 /// What the operator has asked for. It never changes during an upgrade.
@@ -61,6 +101,26 @@ impl Upgrade {
     /// purpose, and its slot retains WAL.
     pub fn held_reserve(&self) -> Option<&MemberName> {
         self.reserve.as_ref().filter(|_| self.phase.is_committed() && self.phase != UpgradePhase::Finalized)
+    }
+
+    /// What the agent has tried in vain. `error` repeats it for the readers that know no follow-ups.
+    pub fn failed_follow_ups(&self) -> Option<String> {
+        let left = [FollowUp::Statistics, FollowUp::ExtensionUpdates].map(|step| self.follow_ups.get(&step));
+        left.into_iter()
+            .flatten()
+            .filter(|text| !text.is_empty())
+            .cloned()
+            .reduce(|one, other| format!("{one}; {other}"))
+    }
+
+    #[must_use]
+    pub fn with_follow_ups(mut self, follow_ups: FollowUps) -> Self {
+        let repeats = self.phase == UpgradePhase::Completed && self.error == self.failed_follow_ups();
+        self.follow_ups = follow_ups;
+        if repeats {
+            self.error = self.failed_follow_ups();
+        }
+        self
     }
 
     /// How long writes were paused, roughly.
@@ -231,6 +291,8 @@ pub struct UpgradeCheck {
     pub estimate: Option<Duration>,
     /// A few sentences for the operator, such as the extensions that can be updated. They are stored in the DCS.
     pub warnings: Vec<String>,
+    /// From [`UpgradeTask::Finish`], for [`Upgrade::follow_ups`].
+    pub follow_ups: FollowUps,
 }
 
 /// The body of `POST /tamada/upgrade`, which needs REST authentication (403 without). The response is the new key, or
@@ -249,6 +311,8 @@ pub enum UpgradeRequest {
     Rollback { id: u64 },
     /// `{"action": "finalize", "id": 1}`, sent to any member in `completed`.
     Finalize { id: u64 },
+    /// `{"action": "update_extensions", "id": 1}`, sent to any member while no phase is active.
+    UpdateExtensions { id: u64 },
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -350,7 +414,7 @@ pub enum UpgradeTask {
     /// `check_only`, the leader leaves a fresh directory for [`UpgradeJob::Run`], and every member ends with a
     /// `CHECKPOINT`. The marker is absent or `Preparing`, before and afterwards.
     Check { plan: UpgradePlan, is_leader: bool },
-    /// On the upgraded primary, which may be a former standby: update extensions if requested, and gather statistics.
+    /// On the upgraded primary, which may be a former standby: the first attempt at each [`FollowUp`].
     Finish { plan: UpgradePlan },
     /// Removes what lies beside the data directory, and the marker last: from `Preparing` what a check has left, from
     /// `Exchanged` the old directory.

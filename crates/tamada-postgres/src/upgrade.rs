@@ -11,9 +11,12 @@ mod jobs;
 pub(crate) mod manifest;
 pub mod marker;
 mod needs;
+mod notes;
 mod pg_upgrade;
 mod programs;
+mod rebuilds;
 mod servers;
+mod statistics;
 mod trial;
 
 use std::sync::OnceLock;
@@ -23,6 +26,7 @@ use tamada_process::disk::ThreadLimit;
 
 use crate::connect::Connector;
 use crate::disk::FileOps;
+use crate::guarded::Guarded;
 use crate::tools::Tools;
 use crate::{CancelToken, PgError, Postgres};
 use manifest::ManifestSource;
@@ -36,6 +40,8 @@ pub struct MajorUpgrade {
     manifest_source: OnceLock<ManifestSource>,
     /// For the standbys' requests for the manifest.
     manifest_reads: ThreadLimit,
+    /// Without it, a repetition analyzes the relations that lack statistics.
+    unanalyzed: Guarded<statistics::Failed>,
 }
 
 /// One job or task of an upgrade.
@@ -57,6 +63,7 @@ impl MajorUpgrade {
             seen: LastSeen::default(),
             manifest_source: OnceLock::new(),
             manifest_reads: ThreadLimit::new(2),
+            unanalyzed: Guarded::default(),
         }
     }
 

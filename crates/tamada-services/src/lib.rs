@@ -27,6 +27,7 @@ pub mod silence;
 pub mod slots;
 pub mod slow_comparison;
 pub mod staleness;
+pub mod upgrade;
 pub mod vip;
 
 use std::sync::Arc;

@@ -35,7 +35,7 @@ use tamada_services::router_reads::RouterReads;
 use tamada_services::silence::WatchedHosts;
 use tamada_services::vip::{self, Vips};
 use tamada_services::{
-    Context, backups, citus, claim, manifest_source, pgbouncer, probe, roster, secrets, slots, staleness,
+    Context, backups, citus, claim, manifest_source, pgbouncer, probe, roster, secrets, slots, staleness, upgrade,
 };
 use tokio::sync::{mpsc, watch};
 
@@ -179,6 +179,7 @@ fn assemble(
     let restores = backups::restore::start(&executor.postgres, configuration.layers());
     roster::start(&context);
     claim::start(&context);
+    upgrade::start(&context);
     let (events, requests) = (event_inbox, request_inbox);
     let driver = Driver { agent, executor, events, requests, restores, configuration, restapi, log };
     Ok((driver, dcs.embedded))

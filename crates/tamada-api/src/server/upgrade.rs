@@ -47,7 +47,9 @@ impl<D: AgentHandle> Server<D> {
                 start.needs_reserve = start.needs_reserve && !self.has_recent_backup(&report).await
             }
             UpgradeRequest::Abort { data, .. } => *data = present.and_then(|present| present.system_id),
-            UpgradeRequest::Rollback { .. } | UpgradeRequest::Finalize { .. } => {}
+            UpgradeRequest::Rollback { .. }
+            | UpgradeRequest::Finalize { .. }
+            | UpgradeRequest::UpdateExtensions { .. } => {}
         }
         Ok(self.submit(Request::Upgrade(request)).await)
     }
@@ -70,7 +72,8 @@ fn parse(fields: &Document, member: &MemberName, from: Option<PgMajor>) -> Resul
         Some("abort") => UpgradeRequest::Abort { id: id()?, data: None },
         Some("rollback") => UpgradeRequest::Rollback { id: id()? },
         Some("finalize") => UpgradeRequest::Finalize { id: id()? },
-        Some(_) | None => return Err("action must be start, abort, rollback or finalize".to_owned()),
+        Some("update_extensions") => UpgradeRequest::UpdateExtensions { id: id()? },
+        Some(_) | None => return Err("action must be start, abort, rollback, finalize or update_extensions".to_owned()),
     };
     fields
         .keys()

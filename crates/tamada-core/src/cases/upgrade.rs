@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_model::{
-    Initialize, LocalUpgrade, Lsn, PgMajor, Upgrade, UpgradeCheck, UpgradeOptions, UpgradePhase, UpgradePlan,
-    UpgradeReport, UpgradeStage, UpgradeStep, UpgradeTask,
+    FollowUp, FollowUps, Initialize, LocalUpgrade, Lsn, PgMajor, Upgrade, UpgradeCheck, UpgradeOptions, UpgradePhase,
+    UpgradePlan, UpgradeReport, UpgradeStage, UpgradeStep, UpgradeTask,
 };
 
 use crate::types::upgrade::TaskEnd;
@@ -38,6 +38,7 @@ pub fn parse(line: &str, fixture: &mut Fixture) {
         checkpoint: (!matches!(phase, P::Checking | P::Stopping)).then_some(Lsn::new(0x5000)),
         error: None,
         retired: Vec::new(),
+        follow_ups: FollowUps::new(),
     };
     let (state, now, error) = (&mut fixture.state.upgrade, fixture.now.mono, || "no space left".to_owned());
     state.observe(Some(&upgrade), now);
@@ -53,6 +54,11 @@ pub fn parse(line: &str, fixture: &mut Fixture) {
             ("check", "done") => {
                 let task = UpgradeTask::Check { plan: plan(), is_leader: false };
                 state.task_end = Some(TaskEnd { task, result: Ok(UpgradeCheck::default()), at: now });
+            }
+            ("statistics", "missing") => {
+                let follow_ups = FollowUps::from([(FollowUp::Statistics, error())]);
+                let result = Ok(UpgradeCheck { follow_ups, ..UpgradeCheck::default() });
+                state.task_end = Some(TaskEnd { task: UpgradeTask::Finish { plan: plan() }, result, at: now });
             }
             (name, step) => {
                 let report = upgrade.members.entry(name.into()).or_default();
@@ -87,5 +93,6 @@ pub fn render(upgrade: &Upgrade) -> String {
         None if report.stopped_for_rollback => Some(format!("{name} stopped for rollback")),
         None => (report.step != UpgradeStep::Pending).then(|| format!("{name} {}", report.step.text())),
     });
-    std::iter::once(upgrade.phase.text().to_owned()).chain(reports).collect::<Vec<_>>().join(", ")
+    let left = upgrade.follow_ups.iter().map(|(step, left)| format!("{} left ({left})", step.name()));
+    std::iter::once(upgrade.phase.text().to_owned()).chain(reports).chain(left).collect::<Vec<_>>().join(", ")
 }

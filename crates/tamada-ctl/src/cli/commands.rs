@@ -413,9 +413,12 @@ fn upgrade() -> Command {
             flag(NO_RESERVE, "Start all standbys on the new version").conflicts_with(RESERVE),
             flag(WITHOUT_BACKUP, "Go ahead with neither a reserve nor a recent backup"),
             flag(DROP_LOGICAL_SLOTS, "Accept the loss of logical slots that pg_upgrade does not carry over"),
-            flag(UPDATE_EXTENSIONS, "Update the extensions afterwards"),
         ]
         .map(for_new),
+    )
+    .arg(
+        flag(UPDATE_EXTENSIONS, "Update the extensions afterwards, or without --to now")
+            .conflicts_with_all([ABORT, ROLLBACK, FINALIZE]),
     )
 }
 

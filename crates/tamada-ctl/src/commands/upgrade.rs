@@ -41,8 +41,10 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
             }
             Ok(())
         }
+        (Some(upgrade), None) if args.flag(UPDATE_EXTENSIONS) => update_extensions(ctx, &named, upgrade).await,
         (Some(upgrade), None) => show(ctx, &named, upgrade).await,
         (None, Some(_)) => Err(Failure::command("No upgrade has been requested")),
+        (None, None) if args.flag(UPDATE_EXTENSIONS) => Err(Failure::command("No upgrade has been requested")),
         (None, None) => {
             let command = command(ctx, &named);
             ctx.console
@@ -94,6 +96,9 @@ async fn start(ctx: &mut Context, args: &Args, named: &NamedCluster, to: i64) ->
         is_ahead && upgrade.plan.to.to_string() == to.to_string()
     };
     match unfinished(&named.cluster).filter(is_same) {
+        Some(same) if same.phase == UpgradePhase::Completed && args.flag(UPDATE_EXTENSIONS) && !args.flag(CHECK) => {
+            return update_extensions(ctx, named, same).await;
+        }
         Some(same) if same.plan.options.check_only == args.flag(CHECK) => return show(ctx, named, same).await,
         // This command was interrupted before its prompt.
         Some(check) if check.plan.options.check_only => drop(follow::phases(ctx, named, check).await?),
@@ -122,6 +127,11 @@ async fn start(ctx: &mut Context, args: &Args, named: &NamedCluster, to: i64) ->
     }
     let upgrade = post(ctx, named, &request).await?;
     follow::to_the_end(ctx, named, &upgrade).await
+}
+
+async fn update_extensions(ctx: &mut Context, named: &NamedCluster, upgrade: &Upgrade) -> Result<(), Failure> {
+    post(ctx, named, &json!({"action": "update_extensions", "id": upgrade.plan.id})).await?;
+    follow::extension_updates(ctx, named).await
 }
 
 fn with(request: &Value, flag: &str) -> Value {

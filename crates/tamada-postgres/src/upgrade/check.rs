@@ -8,6 +8,7 @@ use tamada_pg_client::pooler;
 use super::directories::create_private;
 use super::inventory::names;
 use super::marker::Marker;
+use super::notes::Notes;
 use super::programs::{Program, isolated, quote};
 use super::trial::Trial;
 use super::{Step, refused};
@@ -16,7 +17,7 @@ use crate::storage::{self, tree};
 use crate::tools::{self, Tool};
 use crate::{PgError, setup};
 
-const PROGRAMS: [&str; 7] = ["pg_upgrade", "pg_resetwal", "pg_dump", "pg_dumpall", "pg_restore", "psql", "vacuumdb"];
+const PROGRAMS: [&str; 6] = ["pg_upgrade", "pg_resetwal", "pg_dump", "pg_dumpall", "pg_restore", "psql"];
 const EMPTY_CLUSTER_BYTES: u64 = 32 << 20;
 const SLOTS: &str = "SELECT slot_name FROM pg_replication_slots s WHERE slot_type = 'logical' AND NOT temporary";
 const ARCHIVE_BACKLOG: &str = "SELECT count(*) FROM pg_ls_archive_statusdir() WHERE name LIKE '%.ready' \
@@ -82,6 +83,7 @@ impl Step<'_> {
         self.upgrade.with_marker(&marker, prepare).await?;
         let settings = self.trial_settings(&marker, &inventory).await;
         let trial = Trial { step: *self, marker: &marker, inventory: &inventory, settings };
+        let notes = if is_leader { self.take_notes(&inventory.databases, plan.to).await? } else { Notes::default() };
         if !plan.options.after_check {
             trial.initdb(plan.to, &trial.directory(plan.to)).await?;
             if let Some(program) = pgbackrest {
@@ -93,17 +95,20 @@ impl Step<'_> {
                     .push(format!("these extensions keep their version until you update them: {}", list(&outdated)));
             }
             if is_leader {
-                estimate = Some(Box::pin(trial.rehearse()).await?);
+                let (time, warning) = Box::pin(trial.rehearse(&notes)).await?;
+                estimate = Some(time);
+                warnings.extend(warning);
             }
         }
         if is_leader && !plan.options.check_only {
             self.upgrade.with_marker(&marker, |marker| tree::remove(&marker.trial_dir())).await?;
             trial.initdb(plan.to, &marker.new_dir()).await?;
+            self.save_notes(&notes, &marker.new_dir()).await?;
             // The first pooler may have been registered during the rehearsal.
             marker.has_poolers = self.has_poolers().await?;
             self.upgrade.with_marker(&marker, |marker| marker.sync_new().and_then(|()| marker.save())).await?;
         }
-        Ok(UpgradeCheck { estimate, warnings })
+        Ok(UpgradeCheck { estimate, warnings, ..UpgradeCheck::default() })
     }
 
     async fn has_poolers(&self) -> Result<bool, PgError> {

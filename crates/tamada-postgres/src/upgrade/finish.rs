@@ -1,55 +1,94 @@
-//! Updates extensions and gathers statistics on the upgraded primary.
+//! The follow-ups on the upgraded primary. Each says what is left of it, and is repeated until that is nothing.
 
 use std::time::Duration;
 
-use tamada_model::{PgMajor, UpgradeCheck, UpgradePlan};
+use tamada_model::{FollowUp, FollowUps, UpgradeCheck, UpgradePlan};
+use tamada_pg_client::Client;
 
-use super::inventory::names;
-use super::programs::quote;
-use super::{Step, refused};
+use super::Step;
+use super::inventory::{names, rows};
+use super::programs::listed;
 use crate::PgError;
+use crate::connect::StatementTimeout;
 
-const UPDATE_TIMEOUT: Duration = Duration::from_secs(600);
+/// Clients queue behind a statement that waits for a lock. Autovacuum yields after `deadlock_timeout`.
+const LIMITS: &str = " -c lock_timeout=3s -c statement_timeout=10min -c synchronous_commit=local";
+/// Backs up the `statement_timeout`, which a foreign server can defeat.
+const TIMEOUT: Duration = Duration::from_secs(660);
 /// An extension is older than those that depend on it.
-const UPDATES: &str = "SELECT format('ALTER EXTENSION %I UPDATE', extname) FROM pg_extension e \
+const OUTDATED: &str = "SELECT quote_ident(extname), extversion, default_version FROM pg_extension e \
     JOIN pg_available_extensions ON name = extname WHERE extversion <> default_version ORDER BY e.oid";
 
 impl Step<'_> {
-    /// Rough statistics come first, because clients are already back. From version 18 `pg_upgrade` keeps most of them,
-    /// but not the counters that trigger autovacuum.
     pub(super) async fn finish(&self, plan: UpgradePlan) -> Result<UpgradeCheck, PgError> {
-        let passes: &[&[&str]] = match plan.to >= PgMajor::of(18) {
-            true => &[&["--analyze-in-stages", "--missing-stats-only"], &["--analyze-only"]],
-            false => &[&["--analyze-in-stages"]],
-        };
-        for options in passes {
-            let vacuumdb = self.client_program("vacuumdb")?.args(["--all", "--quiet", "--skip-locked", "--jobs=2"]);
-            self.run_program(vacuumdb.args(*options), None).await?;
+        let extensions =
+            if plan.options.update_extensions { FollowUp::ExtensionUpdates } else { FollowUp::OldExtensions };
+        let steps = [FollowUp::Statistics, extensions, FollowUp::Rebuilds];
+        tokio::select! {
+            follow_ups = self.follow_up(&steps, true) => Ok(UpgradeCheck { follow_ups, ..UpgradeCheck::default() }),
+            () = self.cancel.cancelled() => Err(PgError::Cancelled),
         }
-        if plan.options.update_extensions {
-            tokio::select! {
-                updated = self.update_extensions() => updated?,
-                () = self.cancel.cancelled() => return Err(PgError::Cancelled),
-            }
-        }
-        Ok(UpgradeCheck::default())
     }
 
-    /// One failure does not hold up the other extensions.
-    async fn update_extensions(&self) -> Result<(), PgError> {
+    pub(super) async fn follow_up(&self, steps: &[FollowUp], is_first: bool) -> FollowUps {
+        let mut left = FollowUps::new();
+        for step in steps {
+            let result = match step {
+                FollowUp::Statistics => Box::pin(self.gather_statistics(is_first)).await,
+                FollowUp::ExtensionUpdates => self.update_extensions().await,
+                FollowUp::OldExtensions => self.old_extensions().await,
+                FollowUp::Rebuilds => self.pending_rebuilds().await,
+            };
+            let failure = |error: PgError| Some(format!("{} failed: {}", step.text(), error.with_causes()));
+            left.extend(result.unwrap_or_else(failure).map(|text| (*step, text)));
+        }
+        left
+    }
+
+    pub(super) async fn open_databases(&self) -> Result<Vec<String>, PgError> {
+        let sql = "SELECT datname FROM pg_database WHERE datallowconn AND datconnlimit <> -2 ORDER BY oid";
+        names(&mut self.session(None).await?, sql).await
+    }
+
+    /// The limits are no statements, because TimescaleDB accepts its update only as the first one of a session.
+    pub(super) async fn maintenance_session(&self, database: &str, options: &str) -> Result<Client, PgError> {
+        let mut target = self.connector.local_target("upgrade", StatementTimeout::Unlimited, Some(database));
+        (target.options, target.timeout) = (target.options + LIMITS + options, Some(TIMEOUT));
+        self.connector.log_in(target, &self.member.config().superuser.former_passwords).await
+    }
+
+    async fn update_extensions(&self) -> Result<Option<String>, PgError> {
         let mut failures = Vec::new();
-        for database in self.databases().await? {
-            let statements = names(&mut self.session(Some(&database)).await?, UPDATES).await?;
-            for statement in statements {
-                // TimescaleDB accepts its update only as the first statement of a session.
-                let mut client = self.session(Some(&database)).await?;
-                client.timeout = Some(UPDATE_TIMEOUT);
-                tracing::info!("in the database {database}: {statement}");
-                if let Err(error) = client.query(&statement).await {
-                    failures.push(format!("{statement} failed in the database {database}: {error}."));
+        for database in self.open_databases().await? {
+            let outdated = async { names(&mut self.session(Some(&database)).await?, OUTDATED).await };
+            let outdated = outdated.await.unwrap_or_else(|error| {
+                failures.push(format!("the database {database}: {}", error.with_causes()));
+                Vec::new()
+            });
+            for name in outdated {
+                let statement = format!("ALTER EXTENSION {name} UPDATE");
+                let update = async { Ok(self.maintenance_session(&database, "").await?.query(&statement).await?) };
+                match update.await.map_err(|error: PgError| error.with_causes()) {
+                    Ok(_) => tracing::info!("in the database {database}: {statement}"),
+                    Err(error) => failures.push(format!("{name} in the database {database}: {error}")),
                 }
             }
         }
-        if failures.is_empty() { Ok(()) } else { Err(refused(quote(failures.iter().map(String::as_str)))) }
+        Ok(listed(failures).map(|failures| format!("ALTER EXTENSION UPDATE fails for {failures}")))
+    }
+
+    async fn old_extensions(&self) -> Result<Option<String>, PgError> {
+        let mut found = Vec::new();
+        for database in self.open_databases().await? {
+            for row in rows(&mut self.session(Some(&database)).await?, OUTDATED).await? {
+                found.push(format!(
+                    "{} ({}, new: {}) in the database {database}",
+                    row.text(0),
+                    row.text(1),
+                    row.text(2)
+                ));
+            }
+        }
+        Ok(listed(found).map(|found| format!("these extensions have kept their version: {found}")))
     }
 }

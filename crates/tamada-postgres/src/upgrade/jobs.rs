@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use tamada_model::UpgradeStage::{Building, Built, Exchanged, Exchanging, Preparing};
-use tamada_model::{JobEnd, Role, SystemId, UpgradeCheck, UpgradeJob, UpgradePlan, UpgradeTask, Wait};
+use tamada_model::{
+    FollowUp, FollowUps, JobEnd, Role, SystemId, UpgradeCheck, UpgradeJob, UpgradePlan, UpgradeTask, Wait,
+};
 use tamada_net::clock::{Deadline, mono};
 
 use super::marker::Marker;
@@ -21,6 +23,11 @@ impl Postgres {
 
     pub async fn run_upgrade_task(&self, task: &UpgradeTask, handle: &JobHandle) -> Result<UpgradeCheck, PgError> {
         Step::new(self, handle).run_task(task).await
+    }
+
+    /// Returns what is left of these follow-ups of an upgrade.
+    pub async fn repeat_follow_ups(&self, steps: &[FollowUp]) -> FollowUps {
+        Step::new(self, &JobHandle::new(self.state())).follow_up(steps, false).await
     }
 }
 
@@ -70,7 +77,7 @@ impl<'s> Step<'s> {
     async fn run_task(&self, task: &UpgradeTask) -> Result<UpgradeCheck, PgError> {
         match task {
             UpgradeTask::Check { plan, is_leader } => Box::pin(self.check(*plan, *is_leader)).await,
-            UpgradeTask::Finish { plan } => self.finish(*plan).await,
+            UpgradeTask::Finish { plan } => Box::pin(self.finish(*plan)).await,
             UpgradeTask::Clean => self.upgrade.remove(&[Preparing, Exchanged]).await.map(|()| UpgradeCheck::default()),
         }
     }

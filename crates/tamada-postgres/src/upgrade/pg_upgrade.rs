@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use tamada_model::PgMajor;
 use tamada_pg_client::pooler::PoolerAccess;
+use tamada_process::child::Output;
 
 use super::directories::create_private;
 use super::marker::Marker;
@@ -18,6 +19,7 @@ use crate::pooler::UpgradedServer;
 use crate::storage::tree;
 
 const MAX_JOBS: usize = 4;
+const MAX_REPORT_LINES: usize = 20;
 
 /// For every server of an upgrade. A background worker, such as pg_cron's, could change files that standbys link.
 pub(super) const QUIET: [(&str, &str); 8] = [
@@ -54,7 +56,11 @@ impl Step<'_> {
         // With `archive_mode` off, the WAL that this server writes would be a gap in the archive after an abort.
         options.push("--archive_command=".to_owned());
         options.extend((marker.from >= PgMajor::of(15)).then(|| "--archive_library=".to_owned()));
-        self.pg_upgrade(marker, [&marker.data_dir, &marker.new_dir()], &options.join(" ")).await?;
+        if let Some(warning) =
+            self.pg_upgrade(marker, [&marker.data_dir, &marker.new_dir()], &options.join(" ")).await?
+        {
+            tracing::warn!("major upgrade: {warning}");
+        }
         let clean = |marker: &Marker| {
             let is_temporary = |name: &str| !crate::storage::ownership::is_cluster_data(name) && name != "pg_stat_tmp";
             tree::entries_named(&marker.new_dir(), is_temporary)?.iter().try_for_each(|path| tree::remove(path))
@@ -62,26 +68,29 @@ impl Step<'_> {
         self.upgrade.with_marker(marker, clean).await
     }
 
+    /// Returns what the operator has to do about its warnings.
     pub(super) async fn pg_upgrade(
         &self,
         marker: &Marker,
         [old, new]: [&Path; 2],
         old_options: &str,
-    ) -> Result<(), PgError> {
+    ) -> Result<Option<String>, PgError> {
         self.upgrade.with_marker(marker, Marker::create_socket_dir).await?;
         let jobs = std::thread::available_parallelism().map_or(1, |count| count.get().min(MAX_JOBS));
         let program = self
             .program(marker, marker.to, "pg_upgrade")
             .args(["--link", &format!("--jobs={jobs}"), &format!("--old-port={PORT}"), &format!("--new-port={PORT}")])
-            .args((marker.to >= PgMajor::of(15)).then_some("--no-sync"))
+            // From version 15, a success removes the lists that the warnings refer to.
+            .args(["--no-sync", "--retain"].into_iter().filter(|_| marker.to >= PgMajor::of(15)))
             .args(["--old-options", old_options])
             .path("--old-bindir", &self.tools.of(marker.from).directory())
             .path("--new-bindir", &self.tools.of(marker.to).directory())
             .path("--old-datadir", old)
             .path("--new-datadir", new)
             .path("--socketdir", &marker.socket_dir);
-        let Err(error) = self.run_program(program, Some(marker)).await else {
-            return Box::pin(self.restore_pooler_lookup(marker, new)).await;
+        let error = match self.program_output(program, Some(marker)).await {
+            Ok(output) => return Box::pin(self.complete(marker, new, output)).await,
+            Err(error) => error,
         };
         self.upgrade.end_processes(marker).await?;
         let new = new.to_owned();
@@ -94,22 +103,41 @@ impl Step<'_> {
         self.upgrade.with_marker(marker, explain).await
     }
 
+    /// Does what must precede the first client. Most clusters are spared a start of the new version for it.
+    async fn complete(&self, marker: &Marker, new: &Path, output: Output) -> Result<Option<String>, PgError> {
+        let mut notes = self.load_notes(new).await?;
+        let read = move |_: &_| {
+            notes.add_warnings(&output.stdout);
+            Ok(notes)
+        };
+        let (mut notes, mut stale) = (self.files.run(read).await?, Vec::new());
+        // The server's own warnings, as of a collation's version, pass through `pg_upgrade`'s standard error.
+        let has_suspects = marker.to >= PgMajor::of(15) && !(notes.suspects.is_empty() && output.stderr.is_empty());
+        if has_suspects || marker.has_poolers {
+            let server = PrivateServer { step: *self, marker, major: marker.to, directory: new };
+            server.start().await?;
+            if has_suspects {
+                stale = notes.record_stale(&server).await?;
+            }
+            if marker.has_poolers {
+                self.restore_pooler_lookup(&server).await?;
+            }
+            server.stop().await?;
+        }
+        self.save_notes(&notes, new).await?;
+        Ok(notes.describe(&stale))
+    }
+
     /// `pg_upgrade` leaves the poolers' function behind. It is created before the standbys get the new catalogs, so
     /// that no member ever admits a client without it.
-    async fn restore_pooler_lookup(&self, marker: &Marker, new: &Path) -> Result<(), PgError> {
-        if !marker.has_poolers {
-            return Ok(());
-        }
-        let server = PrivateServer { step: *self, marker, major: marker.to, directory: new };
-        server.start().await?;
+    async fn restore_pooler_lookup(&self, server: &PrivateServer<'_>) -> Result<(), PgError> {
         let upgraded = Arc::new(UpgradedServer { postgres: self.member.clone(), target: server.target() });
         tokio::select! {
             provided = PoolerAccess::provide_function_in_upgrade(upgraded) => {
-                provided.map_err(|error| refused(error.to_string()))?;
+                provided.map(drop).map_err(|error| refused(error.to_string()))
             }
-            () = self.cancel.cancelled() => return Err(PgError::Cancelled),
+            () = self.cancel.cancelled() => Err(PgError::Cancelled),
         }
-        server.stop().await
     }
 }
 
@@ -128,7 +156,21 @@ pub(super) fn with_reports(error: PgError, directories: &[PathBuf]) -> PgError {
         let Ok(file) = fs::File::open(&path) else { continue };
         let is_list = tree::name(&path).ends_with(".txt");
         let all = std::io::BufRead::lines(std::io::BufReader::new(file)).map_while(Result::ok);
-        lines.extend(all.filter(|line| is_list || names_cause(line)).take(20));
+        let (mut last, mut found) = (String::new(), Vec::new());
+        for line in all {
+            // An invalid rule of `pg_hba.conf` is logged without a severity of its own, and then its place.
+            if line.starts_with("CONTEXT:  line ") {
+                found.extend([std::mem::take(&mut last), line]);
+            } else if is_list || names_cause(&line) {
+                found.push(line);
+            } else {
+                last = line;
+            }
+            if found.len() >= MAX_REPORT_LINES {
+                break;
+            }
+        }
+        lines.append(&mut found);
     }
     let detail = format!("{detail} {}", quote(lines.iter().map(String::as_str))).trim_end().to_owned();
     PgError::Exited { tool, code, detail }

@@ -30,6 +30,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 /// An error is stored in the DCS.
 const MAX_QUOTE: usize = 700;
+const MAX_LISTED: usize = 10;
 
 /// A command that ignores the agent's settings for libpq, pgBackRest and systemd.
 pub(super) fn isolated(program: &Path) -> Command {
@@ -46,6 +47,14 @@ pub(super) fn isolated(program: &Path) -> Command {
 pub(super) fn quote<'l>(lines: impl IntoIterator<Item = &'l str>) -> String {
     let words: Vec<&str> = lines.into_iter().flat_map(str::split_whitespace).collect();
     pasteable::mask(&words.join(" ")).chars().take(MAX_QUOTE).collect()
+}
+
+/// The first items, and the number of the others; `None` if there are none.
+pub(super) fn listed(items: impl IntoIterator<Item = String>) -> Option<String> {
+    let mut items = items.into_iter();
+    let mut shown: Vec<String> = items.by_ref().take(MAX_LISTED).map(|item| quote([item.as_str()])).collect();
+    shown.extend(Some(items.count()).filter(|others| *others > 0).map(|others| format!("and {others} more")));
+    (!shown.is_empty()).then(|| shown.join("; "))
 }
 
 /// A program with its arguments, and its name for messages.

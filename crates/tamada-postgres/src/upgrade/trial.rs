@@ -17,6 +17,7 @@ use super::Step;
 use super::directories::create_private;
 use super::inventory::Inventory;
 use super::marker::Marker;
+use super::notes::Notes;
 use super::pg_upgrade::QUIET;
 use super::programs::Program;
 use super::servers::PrivateServer;
@@ -92,20 +93,21 @@ impl Trial<'_> {
         PrivateServer { step: self.step, marker: self.marker, major, directory }
     }
 
-    /// Returns how long `pg_upgrade` took on a copy of the schema.
-    pub async fn rehearse(&self) -> Result<Duration, PgError> {
+    /// Returns how long `pg_upgrade` took on a copy of the schema, and what it has warned of.
+    pub async fn rehearse(&self, notes: &Notes) -> Result<(Duration, Option<String>), PgError> {
         let (old, new) = (self.directory(self.marker.from), self.directory(self.marker.to));
         self.step.upgrade.with_marker(self.marker, |marker| tree::remove(&marker.trial_dir())).await?;
         self.step.upgrade.with_marker(self.marker, |marker| create_private(&marker.trial_dir())).await?;
         self.initdb(self.marker.from, &old).await?;
         self.initdb(self.marker.to, &new).await?;
+        self.step.save_notes(notes, &new).await?;
         let server = self.server(self.marker.from, &old);
         server.start().await?;
         self.copy_schema().await?;
         server.stop().await?;
         let begin = mono();
-        self.step.pg_upgrade(self.marker, [&old, &new], "").await?;
-        Ok(mono().since(begin))
+        let warning = self.step.pg_upgrade(self.marker, [&old, &new], "").await?;
+        Ok((mono().since(begin), warning))
     }
 
     /// Without tablespaces, whose locations belong to the running server.

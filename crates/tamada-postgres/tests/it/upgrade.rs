@@ -100,19 +100,21 @@ async fn stop(node: &Node) {
     assert!(matches!(Box::pin(node.run(Job::Stop(fast_stop()))).await, JobEnd::Stopped(_)));
 }
 
-/// Takes both members to `Built`.
-async fn build(a: &Node, b: &Node, plan: UpgradePlan) {
+/// Takes both members to `Built`. Returns the leader's warnings.
+async fn build(a: &Node, b: &Node, plan: UpgradePlan) -> Vec<String> {
     b.sql("SELECT pg_wal_replay_pause()").await;
     assert!(Box::pin(check(b, plan)).await.unwrap_err().contains("replay is paused"));
     b.sql("SELECT pg_wal_replay_resume()").await;
     let (of_leader, of_standby) = tokio::join!(check(a, plan), check(b, plan));
-    assert!(of_leader.unwrap().estimate.is_some() && of_standby.unwrap().warnings.is_empty());
+    let of_leader = of_leader.unwrap();
+    assert!(of_leader.estimate.is_some() && of_standby.unwrap().warnings.is_empty());
     stop(a).await;
     job(a, UpgradeJob::Run { plan }).await;
     b.until("it has replayed all", |facts| facts.probe.live().is_some_and(|live| !live.has_unreplayed_wal())).await;
     stop(b).await;
     let new_system_id = a.probe().await.upgrade.unwrap().new_system_id.unwrap();
     job(b, UpgradeJob::Link { plan, api_url: String::new(), new_system_id }).await;
+    of_leader.warnings
 }
 
 /// The member runs this version with all rows and settings, and has nothing of another.
@@ -142,7 +144,7 @@ async fn upgrade(a: &Node, plan: UpgradePlan) {
     assert_eq!(a.sql("SELECT count(*) FROM u").await.as_deref(), Some("1000"));
     a.make_slot(b).await;
     assert_eq!(follow(b, a.upstream()).await, JobEnd::Done);
-    task(a, UpgradeTask::Finish { plan }).await.unwrap();
+    assert_eq!(task(a, UpgradeTask::Finish { plan }).await.unwrap().follow_ups, FollowUps::new());
     a.sql("INSERT INTO u VALUES (1); UPDATE t SET n = -n").await;
     b.replays_all_of(a).await;
     assert_eq!(b.sql("SELECT attname FROM pg_stats WHERE tablename = 't'").await.as_deref(), Some("n"));
@@ -251,6 +253,106 @@ async fn a_killed_pg_upgrade_is_undone_by_the_next_agent() {
     }
 }
 
+/// The running server reads none of these changes, as long as no probe has made the agent watch its files.
+async fn refuses_what_the_next_start_reads(a: &Node, plan: UpgradePlan) {
+    let huge = "huge_pages = on\nshared_buffers = 4TB\n";
+    for (file, lines, expected) in [
+        ("pg_hba.conf", "host replication all all reject\n", "does not admit replicator"),
+        ("pg_hba.conf", "host all all all crypt\n", r#"method "crypt" CONTEXT: line 1"#),
+        ("postgresql.auto.conf", "jit_provider = adminpack\n", "the parameter jit_provider"),
+        ("postgresql.auto.conf", huge, "raise vm.nr_hugepages by"),
+    ] {
+        let (path, before) = (a.config.data_dir.join(file), a.read(file));
+        fs::write(&path, format!("{lines}{before}")).unwrap();
+        let error = check(a, plan).await.unwrap_err();
+        assert!(error.contains(expected), "{error}");
+        fs::write(path, before).unwrap();
+    }
+}
+
+/// `fails` stands for a function that the new version breaks. Unicode 16 gives U+A7CB a lower case.
+const TROUBLES: &str = r"CREATE FUNCTION fails(n int) RETURNS int IMMUTABLE LANGUAGE plpgsql
+        AS 'BEGIN RETURN n / (current_setting(''server_version_num'')::int < 180000)::int; END';
+    CREATE TABLE broken WITH (autovacuum_enabled = off) AS TABLE t; CREATE INDEX ON broken (fails(n));
+    CREATE TABLE people (name text CONSTRAINT named CHECK (lower(name) <> ''), n int CHECK (n > 0));
+    CREATE UNIQUE INDEX people_name ON people (lower(name)); INSERT INTO people VALUES (U&'\A7CB', 1);
+    CREATE EXTENSION pg_trgm; CREATE INDEX trigrams ON people USING gin (name gin_trgm_ops);
+    CREATE STATISTICS pairs ON name, n FROM people;
+    CREATE TABLE parts (name text) PARTITION BY LIST (lower(name)); CREATE TABLE part PARTITION OF parts DEFAULT;
+    INSERT INTO parts VALUES ('a');
+    CREATE EXTENSION file_fdw; CREATE SERVER files FOREIGN DATA WRAPPER file_fdw;
+    CREATE FOREIGN TABLE far (n int) SERVER files OPTIONS (filename 'PG_VERSION');
+    CREATE FOREIGN TABLE never_analyzed (n int) SERVER files OPTIONS (filename 'absent');
+    ANALYZE people, parts, far; CREATE EXTENSION pg_buffercache;
+    CREATE FUNCTION refuse() RETURNS event_trigger LANGUAGE plpgsql
+        AS 'BEGIN ASSERT current_query() <> ''ALTER EXTENSION pg_stat_statements UPDATE''; END';
+    CREATE EVENT TRIGGER refuse ON ddl_command_start WHEN TAG IN ('ALTER EXTENSION') EXECUTE FUNCTION refuse()";
+
+/// The former standby does the work, and a new agent repeats it: neither has seen `pg_upgrade`.
+#[tokio::test]
+async fn what_an_upgrade_leaves_to_do_is_reported_until_it_is_done() {
+    let (plan, steps) = (plan(17), [FollowUp::Statistics, FollowUp::ExtensionUpdates, FollowUp::Rebuilds]);
+    let builtin = |config: &mut PostgresConfig, _: &Path| {
+        let options =
+            [json!({"encoding": "UTF8"}), json!({"locale-provider": "builtin"}), json!({"builtin-locale": "C.UTF-8"})];
+        config.bootstrap.initdb.as_array_mut().unwrap().extend(options);
+        config.parameters.insert("output_plugin_libraries".into(), "old_plugin".into());
+    };
+    let Some(a) = Box::pin(leader(plan, builtin)).await else { return };
+    a.sql(TROUBLES).await;
+    let mut b = Box::pin(standby(&a, "b")).await;
+    Box::pin(refuses_a_plugin_of_the_primary(&a, &b, plan)).await;
+    let warnings = Box::pin(build(&a, &b, plan)).await.concat();
+    assert!(warnings.contains("CONCURRENTLY public.people_name") && warnings.contains("Unicode"), "{warnings}");
+    job(&b, UpgradeJob::Exchange).await;
+    lead(&b).await;
+
+    let left = task(&b, UpgradeTask::Finish { plan }).await.unwrap().follow_ups;
+    println!("{left:#?}");
+    assert!(
+        left[&FollowUp::Statistics]
+            .ends_with("for public.broken in the database postgres: division by zero (SQLSTATE 22012)")
+    );
+    let analyzed = "SELECT string_agg(relname, ' ' ORDER BY relname) FROM pg_class WHERE oid >= 16384 \
+        AND relkind <> 'i' AND pg_stat_get_analyze_count(oid) > 0 AND oid IN (SELECT starelid FROM pg_statistic)";
+    assert_eq!(b.sql(analyzed).await.as_deref(), Some("broken far part parts people t"));
+    assert_eq!(b.sql("SELECT statistics_name FROM pg_stats_ext").await.as_deref(), Some("pairs"));
+    let outdated =
+        "SELECT string_agg(name, ' ') FROM pg_available_extensions WHERE installed_version <> default_version";
+    assert_eq!(b.sql(outdated).await.as_deref(), Some("pg_stat_statements"));
+
+    b.sql("ALTER INDEX people_name SET TABLESPACE space").await;
+    b.postgres = b.restarted_agent().await;
+    assert_eq!(b.postgres.repeat_follow_ups(&steps).await, left);
+    let attach = "ALTER TABLE parts DETACH PARTITION part; ALTER TABLE parts ATTACH PARTITION part DEFAULT";
+    for (object, cure) in [
+        ("public.broken", "CREATE OR REPLACE FUNCTION fails(n int) RETURNS int IMMUTABLE RETURN n"),
+        ("pg_stat_statements", "DROP EVENT TRIGGER refuse"),
+        ("public.people_name", "REINDEX INDEX CONCURRENTLY people_name"),
+        ("public.trigrams", "REINDEX INDEX trigrams"),
+        ("constraint named", "ALTER TABLE people DROP CONSTRAINT named, ADD CHECK (lower(name) <> '')"),
+        ("partition public.part", attach),
+    ] {
+        let left = b.postgres.repeat_follow_ups(&steps).await;
+        assert!(left.values().any(|text| text.contains(object)), "{object}: {left:?}");
+        b.sql(cure).await;
+    }
+    assert_eq!(b.postgres.repeat_follow_ups(&steps).await, FollowUps::new());
+    assert_eq!(b.sql(outdated).await, None);
+}
+
+/// Only the old version can load the plugin, and only the primary has the slot.
+async fn refuses_a_plugin_of_the_primary(a: &Node, b: &Node, plan: UpgradePlan) {
+    let libraries = a.sql("SELECT setting FROM pg_config WHERE name = 'PKGLIBDIR'").await.unwrap();
+    fs::copy(format!("{libraries}/test_decoding.so"), a.dir().join("old_plugin.so")).unwrap();
+    let path = format!("SET dynamic_library_path = '{}'", a.dir().display());
+    a.sql(&format!("{path}; SELECT pg_create_logical_replication_slot('s', 'old_plugin')")).await;
+    let error = check(b, plan).await.unwrap_err();
+    assert!(error.contains("cannot use the output plugin old_plugin of the slot s"), "{error}");
+    a.sql("SELECT pg_drop_replication_slot('s')").await;
+    b.replays_all_of(a).await;
+}
+
 #[tokio::test]
 async fn a_check_names_the_obstacle_and_leaves_nothing() {
     let archives =
@@ -258,12 +360,23 @@ async fn a_check_names_the_obstacle_and_leaves_nothing() {
     let plan = UpgradePlan { options: UpgradeOptions { check_only: true, ..Default::default() }, ..plan(15) };
     let Some(a) = Box::pin(leader(plan, archives)).await else { return };
     assert!(check(&a, UpgradePlan { to: PgMajor::of(98), ..plan }).await.unwrap_err().contains("is not installed"));
+    Box::pin(refuses_what_the_next_start_reads(&a, plan)).await;
     let (reset, drop_slot) = ("ALTER SYSTEM RESET archive_command", "SELECT pg_drop_replication_slot('s')");
+    let reset_session = "ALTER SYSTEM RESET session_preload_libraries";
+    let [as_citus, as_before] = [("citus", "pg_stat_statements"), ("pg_stat_statements", "citus")]
+        .map(|(new, old)| format!("UPDATE pg_extension SET extname = '{new}' WHERE extname = '{old}'"));
     let mut cases = vec![
         ("ALTER SYSTEM SET force_parallel_mode = off", "force_parallel_mode", "ALTER SYSTEM RESET force_parallel_mode"),
         ("ALTER SYSTEM SET archive_command = 'cp %p archive'", "cat PG_VERSION", reset),
         ("SELECT pg_create_logical_replication_slot('s', 'pgoutput')", "--drop-logical-slots: s", drop_slot),
         ("CREATE EXTENSION adminpack", "cannot load $libdir/adminpack", "DROP EXTENSION adminpack"),
+        ("ALTER SYSTEM SET session_preload_libraries = adminpack", "admits no client", reset_session),
+        (
+            "CREATE ROLE r; ALTER ROLE r SET session_preload_libraries = auto_explain, adminpack",
+            "role r: could not",
+            "DROP ROLE r",
+        ),
+        (&as_citus, "the database postgres has Citus", &as_before),
         ("CREATE TABLE odd (f regproc)", "public.odd.f", "DROP TABLE odd"),
         ("CREATE VIEW v AS SELECT buffers_backend FROM pg_stat_bgwriter", "buffers_backend", "DROP VIEW v"),
     ];

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use serde_json::Value;
 use tamada_model::{
-    Document, Lsn, MemberName, PgMajor, SystemId, Upgrade, UpgradeCheck, UpgradeOptions, UpgradePhase, UpgradePlan,
-    UpgradeReport, UpgradeStep,
+    Document, FollowUp, Lsn, MemberName, PgMajor, SystemId, Upgrade, UpgradeCheck, UpgradeOptions, UpgradePhase,
+    UpgradePlan, UpgradeReport, UpgradeStep,
 };
 
 use super::values::lsn;
@@ -25,6 +25,7 @@ pub fn parse_upgrade(value: &[u8]) -> Option<Upgrade> {
         update_extensions: value["update_extensions"] == true,
     };
     let member = |(name, report): (&String, &Value)| Some((MemberName::new(name.as_str()), parse_report(report)?));
+    let follow_up = |step: FollowUp| Some((step, value["follow_ups"][step.name()].as_str()?.to_owned()));
     Some(Upgrade {
         plan: UpgradePlan { id: value["id"].as_u64()?, from: major("from")?, to: major("to")?, options },
         phase: UpgradePhase::parse(value["phase"].as_str()?)?,
@@ -39,6 +40,7 @@ pub fn parse_upgrade(value: &[u8]) -> Option<Upgrade> {
         checkpoint: lsn(&value["checkpoint"]),
         error: value["error"].as_str().map(str::to_owned),
         retired: strings(&value["retired"]).filter_map(SystemId::parse).collect(),
+        follow_ups: FollowUp::ALL.into_iter().filter_map(follow_up).collect(),
     })
 }
 
@@ -49,6 +51,7 @@ fn parse_report(value: &Value) -> Option<UpgradeReport> {
         check: UpgradeCheck {
             estimate: value["estimate_ms"].as_u64().map(Duration::from_millis),
             warnings: strings(&value["warnings"]).map(str::to_owned).collect(),
+            ..UpgradeCheck::default()
         },
         stopped_for_rollback: value["stopped_for_rollback"] == true,
     })
@@ -82,6 +85,8 @@ pub fn upgrade_object(upgrade: &Upgrade) -> Value {
     fields.put_some("checkpoint", upgrade.checkpoint.map(Lsn::bytes));
     fields.put_some("error", upgrade.error.as_deref());
     fields.put("retired", upgrade.retired.iter().map(SystemId::to_string).collect::<Vec<_>>());
+    let follow_ups = upgrade.follow_ups.iter().map(|(step, left)| (step.name().to_owned(), left.as_str().into()));
+    fields.put_some("follow_ups", Some(follow_ups.collect::<Document>()).filter(|all| !all.is_empty()));
     fields.into_value()
 }
 
@@ -113,6 +118,7 @@ mod tests {
             },
             "reserve": "b", "old_system_id": "7400000000000000002", "new_system_id": "7400000000000000003",
             "checkpoint": 50331880, "error": "e", "retired": ["7400000000000000001"],
+            "follow_ups": {"statistics": "s", "extension_updates": "", "old_extensions": "o", "rebuilds": "r"},
         });
         let upgrade = parse_upgrade(value.to_string().as_bytes()).expect("a valid key");
         assert_eq!(upgrade_object(&upgrade), value);

@@ -4,8 +4,8 @@
 use std::fmt;
 
 use tamada_model::{
-    Action, Blocker, Cluster, Member, MemberName, NoWayBack, Ongoing, PgMajor, ReserveChoice, Role, Settings, Upgrade,
-    UpgradePhase, UpgradePlan, UpgradeReport, UpgradeRequest, UpgradeStart, Wall,
+    Action, Blocker, Cluster, FollowUp, Member, MemberName, NoWayBack, Ongoing, PgMajor, ReserveChoice, Role, Settings,
+    Upgrade, UpgradePhase, UpgradePlan, UpgradeReport, UpgradeRequest, UpgradeStart, Wall,
 };
 
 use crate::rules::synchronous;
@@ -125,12 +125,23 @@ pub fn next_upgrade(
         }
         UpgradeRequest::Abort { id, .. } => advance(*id, UpgradePhase::can_be_aborted, UpgradePhase::Aborted),
         UpgradeRequest::Rollback { id } => roll_back(named(*id)?, cluster, settings, now),
+        UpgradeRequest::UpdateExtensions { id } => update_extensions(named(*id)?),
         UpgradeRequest::Finalize { id } => {
             let next = advance(*id, |phase| phase == UpgradePhase::Completed, UpgradePhase::Finalized)?;
             let is_safe = cluster.upgrade_reserve().is_none() || has_primary(cluster);
             is_safe.then_some(next).ok_or(UpgradeRefusal::NoNewPrimary)
         }
     }
+}
+
+fn update_extensions(upgrade: &Upgrade) -> Result<Upgrade, UpgradeRefusal> {
+    if upgrade.phase.is_active() {
+        return Err(UpgradeRefusal::WrongPhase(upgrade.phase));
+    }
+    let mut follow_ups = upgrade.follow_ups.clone();
+    follow_ups.remove(&FollowUp::OldExtensions);
+    follow_ups.insert(FollowUp::ExtensionUpdates, String::new());
+    Ok(upgrade.clone().with_follow_ups(follow_ups))
 }
 
 fn has_primary(cluster: &Cluster) -> bool {
@@ -198,6 +209,7 @@ fn start(request: &UpgradeStart, cluster: &Cluster, settings: &Settings, now: Wa
         checkpoint: None,
         error: None,
         retired: retired.collect(),
+        follow_ups: last.map(|last| last.follow_ups.clone()).unwrap_or_default(),
     })
 }
 

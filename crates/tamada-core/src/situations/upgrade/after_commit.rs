@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use tamada_model::{
-    Cluster, Live, MemberName, Operation, Status, SyncState, SynchronousMode, SystemId, UpgradePhase, UpgradeStep,
-    UpgradeTask,
+    Cluster, Live, MemberName, Operation, Status, SyncState, SynchronousMode, SystemId, Upgrade, UpgradePhase,
+    UpgradeStep, UpgradeTask,
 };
 
 use crate::rules::upgrade::{awaited_standbys, linked_standbys};
@@ -16,7 +16,7 @@ use crate::types::state::StateUpdate;
 use crate::types::upgrade::UpgradeStatus;
 use crate::types::view::View;
 
-use super::{Key, decision, enter, enter_with_error, has_lasted, in_next_phase, report, stay, stop, wait};
+use super::{Key, decision, enter, enter_with_error, has_lasted, in_next_phase, report, stay, stop, wait, write};
 
 /// How long the promotion waits for the linked standbys to connect.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -141,9 +141,11 @@ pub fn finishing(view: &View<'_>, key: &Key) -> Option<Step> {
     let end =
         view.state.upgrade.task_end.as_ref().filter(|end| leads && matches!(end.task, UpgradeTask::Finish { .. }))?;
     Some(match &end.result {
-        Ok(found) => report(view, key, in_next_phase(view, key, UpgradePhase::Completed), |own| {
-            own.check.warnings.extend_from_slice(&found.warnings);
-        }),
+        Ok(found) => {
+            let next =
+                Upgrade { follow_ups: found.follow_ups.clone(), ..in_next_phase(view, key, UpgradePhase::Completed) };
+            write(key, Upgrade { error: next.error.clone().or(next.failed_follow_ups()), ..next }).into()
+        }
         Err(error) => {
             enter_with_error(view, key, UpgradePhase::Completed, format!("{} failed: {error}", end.task.text()))
         }

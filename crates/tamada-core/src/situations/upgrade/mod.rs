@@ -11,7 +11,7 @@ mod local_data;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_model::{Cluster, Job, Operation, Upgrade, UpgradeJob, UpgradePhase, UpgradeReport, Versioned};
+use tamada_model::{Cluster, FollowUp, Job, Operation, Upgrade, UpgradeJob, UpgradePhase, UpgradeReport, Versioned};
 
 use crate::types::decision::{Decision, Note, Reason, Step, Verdict};
 use crate::types::upgrade::UpgradeStatus;
@@ -93,7 +93,10 @@ fn in_next_phase(view: &View<'_>, key: &Key, phase: UpgradePhase) -> Upgrade {
     let since = view.now.wall;
     let paused_at = key.value.paused_at.or((phase == UpgradePhase::Stopping).then_some(since));
     let resumed_at = key.value.resumed_at.or((phase == UpgradePhase::Finishing).then_some(since));
-    Upgrade { phase, since, paused_at, resumed_at, ..key.value.clone() }
+    let mut next = Upgrade { phase, since, paused_at, resumed_at, ..key.value.clone() };
+    // The old version's data has its statistics, and keeps its extensions. It may still owe an earlier upgrade a rebuild.
+    next.follow_ups.retain(|step, _| phase != UpgradePhase::RolledBack || *step == FollowUp::Rebuilds);
+    next
 }
 
 fn enter(view: &View<'_>, key: &Key, phase: UpgradePhase) -> Step {

@@ -2,16 +2,20 @@
 
 use std::collections::BTreeSet;
 
-use tamada_diagnose::upgrade::{headline, next_step, state};
-use tamada_model::{Upgrade, UpgradePhase, UpgradeStep};
+use tamada_diagnose::upgrade::{follow_ups, headline, next_step, state};
+use tamada_model::{Cluster, FollowUp, Severity, Upgrade, UpgradePhase, UpgradeStep};
 use tamada_wire::events::one_line;
+use tamada_wire::rest::MemberWhy;
 
 use super::{command, plan};
-use crate::commands::operation::{PHASE_TIMEOUT, Steps, print, stalled, until_members_run};
+use crate::commands::operation::{PHASE_TIMEOUT, Steps, get, print, stalled, until_members_run};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::follower::{Follower, Poll};
 use crate::members::NamedCluster;
+
+/// A single query that times out is no failure.
+const LASTING_SECONDS: u64 = 3;
 
 pub async fn to_the_end(ctx: &mut Context, named: &NamedCluster, first: &Upgrade) -> Result<(), Failure> {
     let last = phases(ctx, named, first).await?;
@@ -25,13 +29,47 @@ pub async fn to_the_end(ctx: &mut Context, named: &NamedCluster, first: &Upgrade
 
 pub fn conclude(ctx: &mut Context, named: &NamedCluster, upgrade: &Upgrade) {
     print(ctx, &headline(upgrade));
-    if let Some(error) = &upgrade.error {
+    if let Some(error) = upgrade.error.as_ref().filter(|_| upgrade.error != upgrade.failed_follow_ups()) {
         let label = if upgrade.phase == UpgradePhase::Aborted { "Why" } else { "Warning" };
         print(ctx, &format!("{label}: {}", one_line(error)));
+    }
+    for (step, left, hint) in follow_ups(upgrade, &command(ctx, named)) {
+        let label = if step == FollowUp::OldExtensions { "Note" } else { "Warning" };
+        print(ctx, &format!("{label}: {}", one_line(&left)));
+        print(ctx, &format!("Hint: {hint}"));
     }
     if let Some(next) = next_step(&named.cluster, upgrade, &command(ctx, named)) {
         print(ctx, &format!("Next: {next}"));
     }
+}
+
+/// Waits for the primary's first attempt.
+pub async fn extension_updates(ctx: &mut Context, named: &NamedCluster) -> Result<(), Failure> {
+    let repeats = format!("Hint: the primary's agent goes on; follow it with: {}", command(ctx, named));
+    let check = async |_: &mut Context, now: NamedCluster| match now
+        .cluster
+        .upgrade
+        .as_ref()
+        .and_then(|key| key.value.follow_ups.get(&FollowUp::ExtensionUpdates))
+    {
+        None => Ok(Poll::Done(())),
+        Some(left) if left.is_empty() => {
+            Ok(Poll::Waiting(Failure::Command(format!("The extensions are not updated yet\n{repeats}"))))
+        }
+        Some(left) => Err(Failure::Command(format!("{}\n{repeats}", one_line(left)))),
+    };
+    Follower::new(PHASE_TIMEOUT).until(ctx, named, check).await?;
+    print(ctx, "All extensions have their default version");
+    Ok(())
+}
+
+/// Why the new primary does not serve, and the way out, as its agent has said for a few seconds.
+async fn start_failure(ctx: &Context, cluster: &Cluster, upgrade: &Upgrade) -> Option<String> {
+    let name = cluster.leader_name().unwrap_or(&upgrade.leader);
+    let why: MemberWhy = serde_json::from_value(get(ctx, cluster.member(name)?, "/tamada/why").await?).ok()?;
+    let lasts = why.severity == Severity::Warning.text() && why.seconds >= Some(LASTING_SECONDS);
+    let (cause, hint) = why.cause.zip(why.hint).filter(|_| lasts)?;
+    Some(format!("  {name}: {}\n  Hint: {}", one_line(&cause), one_line(&hint)))
 }
 
 /// Returns the key when the agents have reached what `first` was heading for.
@@ -50,11 +88,16 @@ pub async fn phases(ctx: &mut Context, named: &NamedCluster, first: &Upgrade) ->
         upgrade.phase.is_active() && steps.show_phase(ctx, format!("{}: {}", upgrade.phase.text(), state(upgrade)))
     };
     show(ctx, &mut steps, first);
+    let mut failure = None;
     let check = async |ctx: &mut Context, now: NamedCluster| {
         let has_progress = steps.show_progress(ctx, &now.cluster).await;
         let key = now.cluster.upgrade.as_ref().filter(|key| key.value.plan.id == first.plan.id);
         let upgrade = &key.ok_or_else(|| Failure::command("Another request has replaced this upgrade"))?.value;
         let is_new = show(ctx, &mut steps, upgrade);
+        if upgrade.phase == Starting && failure.is_none() {
+            failure = start_failure(ctx, &now.cluster, upgrade).await;
+            failure.iter().flat_map(|text| text.lines()).for_each(|line| print(ctx, line));
+        }
         Ok(match upgrade.phase {
             phase if !phase.is_active() => Poll::Done(upgrade.clone()),
             _ if is_new || has_progress => Poll::Working,

@@ -736,6 +736,20 @@ fn a_replica_without_any_backup_setup_is_one_finding() {
 }
 
 #[test]
+fn what_an_upgrade_has_left_is_a_finding_also_after_the_next_check() {
+    let key = json!({
+        "id": 2, "from": "18", "to": "19", "phase": "checked", "leader": "a", "members": {}, "old_system_id": "7",
+        "follow_ups": {"statistics": "s", "old_extensions": "o", "rebuilds": "REINDEX INDEX i", "unknown": 1},
+    });
+    let mut case = Case::healthy();
+    case.cluster().keys.upgrade = versioned(tamada_wire::keys::parse_upgrade(key.to_string().as_bytes()).unwrap());
+    let mut findings = case.findings();
+    findings.sort();
+    assert_eq!(findings, ["note upgrade-extensions", "warning upgrade-rebuild", "warning upgrade-statistics"]);
+    assert!(case.text().contains("REINDEX INDEX i") && case.text().contains("--update-extensions"));
+}
+
+#[test]
 fn the_reserve_of_an_upgrade_is_one_warning_with_its_cure() {
     let in_phase = |phase: &str| {
         let key = json!({

@@ -1,10 +1,13 @@
 //! The findings of a major upgrade.
 
+use tamada_model::FollowUp;
+
 use super::Input;
 use crate::doctor::finding::{Code, Findings, Status};
-use crate::upgrade::{next_step, state, unfinished};
+use crate::upgrade::{follow_ups, next_step, state, unfinished};
 
 pub fn progress(input: &Input<'_>, findings: &mut Findings) {
+    left_to_do(input, findings);
     let Some(upgrade) = unfinished(&input.cluster.keys) else { return };
     let (to, phase) = (upgrade.plan.to, upgrade.phase);
     let message = |what: &str| format!("the upgrade to PostgreSQL {to} {what}: {}", state(upgrade));
@@ -20,6 +23,19 @@ pub fn progress(input: &Input<'_>, findings: &mut Findings) {
         None => findings.add(Status::Warning, Code::Upgrade, message("is not finalized")),
     };
     finding.hint = next_step(&input.cluster.keys, upgrade, &format!("tamadactl upgrade {}", input.scope));
+}
+
+fn left_to_do(input: &Input<'_>, findings: &mut Findings) {
+    let Some(key) = &input.cluster.keys.upgrade else { return };
+    for (step, left, hint) in follow_ups(&key.value, &format!("tamadactl upgrade {}", input.scope)) {
+        let (status, code) = match step {
+            FollowUp::Statistics => (Status::Warning, Code::UpgradeStatistics),
+            FollowUp::ExtensionUpdates => (Status::Warning, Code::UpgradeExtensions),
+            FollowUp::OldExtensions => (Status::Note, Code::UpgradeExtensions),
+            FollowUp::Rebuilds => (Status::Warning, Code::UpgradeRebuild),
+        };
+        findings.add(status, code, format!("after the major upgrade, {left}")).hint(hint);
+    }
 }
 
 /// Removes the findings that only repeat that a member stays stopped on purpose.

@@ -84,7 +84,7 @@ fn doctor_names_a_service_that_panics_or_hangs() {
         let facts: Value = serde_json::from_str(&cluster.get(0, "/tamada/diagnostics")?.1).ok()?;
         let services = facts["services"].as_array()?;
         let has_run = |name| services.iter().any(|it| it["name"] == name && it["seconds_since_round"].is_u64());
-        let all = ["backups", "event-detection", "roster", "secrets", "slot-gaps", "staleness", "stanza"];
+        let all = ["backups", "event-detection", "roster", "secrets", "slot-gaps", "staleness", "stanza", "upgrade"];
         all.into_iter().all(has_run).then(|| facts.clone())
     });
     let (healthy, _) = cluster.ctl(0, &DOCTOR);
