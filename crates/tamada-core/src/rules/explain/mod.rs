@@ -69,6 +69,7 @@ pub fn diagnose(reason: &Reason, view: &View<'_>) -> Option<Diagnosis> {
     if !matches!(reason, Reason::PostgresUnresponsive { .. }) {
         add_query_failure(&mut diagnosis, view);
     }
+    upgrade::add_way_out(&mut diagnosis, view);
     Some(diagnosis)
 }
 

@@ -1,6 +1,6 @@
 //! Explanations for a major upgrade.
 
-use tamada_model::DataState;
+use tamada_model::{Code, DataState, Diagnosis, Probe, UpgradePhase};
 
 use crate::rules::data;
 use crate::types::decision::Reason;
@@ -9,6 +9,26 @@ use crate::types::view::View;
 
 use super::remedy::clone_remedy;
 use super::{Text, race, resume, why};
+
+/// After the commit there is no abort, and without a reserve no rollback. A repair needs no login, and loses nothing.
+pub(super) fn add_way_out(diagnosis: &mut Diagnosis, view: &View<'_>) {
+    let upgrade = view.cluster().and_then(|cluster| cluster.upgrade.as_ref()).map(|key| &key.value);
+    let Some(upgrade) = upgrade.filter(|upgrade| upgrade.phase == UpgradePhase::Starting) else { return };
+    let fails = diagnosis.code == Code::StartFailed || matches!(view.postgres().probe, Probe::Failed { .. });
+    if !fails || view.system_id() != upgrade.new_system_id {
+        return;
+    }
+    let (scope, to) = (&view.me.scope, upgrade.plan.to);
+    let can_return = view.cluster().is_some_and(|cluster| cluster.rollback_obstacle().is_none());
+    let back = can_return.then(|| format!("; or go back with: tamadactl upgrade {scope} --rollback"));
+    diagnosis.hint = Some(format!(
+        "the upgrade goes on, with all commits, once version {to} admits clients: install what it lacks, or change the \
+         setting with: tamadactl edit-config {scope}; or, for ALTER SYSTEM, in each member's postgresql.auto.conf, and \
+         then run: tamadactl reload {scope}; for other causes see \
+         docs/operate/major-upgrade.md#if-the-new-version-admits-no-client{}",
+        back.unwrap_or_default()
+    ));
+}
 
 pub(super) fn explain(reason: &Reason, view: &View<'_>) -> Option<Text> {
     let Reason::Upgrade(status) = reason else { return None };

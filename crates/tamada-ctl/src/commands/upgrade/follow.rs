@@ -64,12 +64,19 @@ pub async fn extension_updates(ctx: &mut Context, named: &NamedCluster) -> Resul
 }
 
 /// Why the new primary does not serve, and the way out, as its agent has said for a few seconds.
-async fn start_failure(ctx: &Context, cluster: &Cluster, upgrade: &Upgrade) -> Option<String> {
-    let name = cluster.leader_name().unwrap_or(&upgrade.leader);
+async fn start_failure(ctx: &Context, cluster: &Cluster, upgrade: &Upgrade) -> Option<[String; 2]> {
+    let name = (upgrade.phase == UpgradePhase::Starting).then(|| cluster.leader_name().unwrap_or(&upgrade.leader))?;
     let why: MemberWhy = serde_json::from_value(get(ctx, cluster.member(name)?, "/tamada/why").await?).ok()?;
     let lasts = why.severity == Severity::Warning.text() && why.seconds >= Some(LASTING_SECONDS);
     let (cause, hint) = why.cause.zip(why.hint).filter(|_| lasts)?;
-    Some(format!("  {name}: {}\n  Hint: {}", one_line(&cause), one_line(&hint)))
+    Some([format!("  {name}: {}", one_line(&cause)), format!("  Hint: {}", one_line(&hint))])
+}
+
+/// Returns whether there is one.
+pub async fn show_start_failure(ctx: &mut Context, cluster: &Cluster, upgrade: &Upgrade) -> bool {
+    let lines = start_failure(ctx, cluster, upgrade).await;
+    lines.iter().flatten().for_each(|line| print(ctx, line));
+    lines.is_some()
 }
 
 /// Returns the key when the agents have reached what `first` was heading for.
@@ -88,16 +95,13 @@ pub async fn phases(ctx: &mut Context, named: &NamedCluster, first: &Upgrade) ->
         upgrade.phase.is_active() && steps.show_phase(ctx, format!("{}: {}", upgrade.phase.text(), state(upgrade)))
     };
     show(ctx, &mut steps, first);
-    let mut failure = None;
+    let mut has_shown_failure = false;
     let check = async |ctx: &mut Context, now: NamedCluster| {
         let has_progress = steps.show_progress(ctx, &now.cluster).await;
         let key = now.cluster.upgrade.as_ref().filter(|key| key.value.plan.id == first.plan.id);
         let upgrade = &key.ok_or_else(|| Failure::command("Another request has replaced this upgrade"))?.value;
         let is_new = show(ctx, &mut steps, upgrade);
-        if upgrade.phase == Starting && failure.is_none() {
-            failure = start_failure(ctx, &now.cluster, upgrade).await;
-            failure.iter().flat_map(|text| text.lines()).for_each(|line| print(ctx, line));
-        }
+        has_shown_failure = has_shown_failure || show_start_failure(ctx, &now.cluster, upgrade).await;
         Ok(match upgrade.phase {
             phase if !phase.is_active() => Poll::Done(upgrade.clone()),
             _ if is_new || has_progress => Poll::Working,

@@ -42,7 +42,10 @@ fn upgrade_finalize_and_fail_over(from: u32) {
         let [standby, reserve] = standbys(primary);
         let files = [0, 1, 2].map(|host| table_file(&hosts, host));
         sql(&hosts, primary, UNLOGGED);
-        eprintln!("{}", hosts.succeeds(standby, UPGRADE));
+        sql(&hosts, primary, "create extension pg_buffercache");
+        let output = hosts.succeeds(standby, UPGRADE);
+        eprintln!("{output}");
+        assert!(output.contains("Note: these extensions have kept their version: pg_buffercache"), "{output}");
         assert_unlogged_is_kept(&hosts, primary);
         sql(&hosts, primary, "insert into t values (0)");
         wait_for_rows(&hosts, standby, 18, 1001);
@@ -60,6 +63,38 @@ fn upgrade_finalize_and_fail_over(from: u32) {
         let writes = |host: &usize| try_sql(&hosts, *host, "insert into t values (-1)").is_some();
         wait("a standby takes over", || [standby, reserve].into_iter().find(writes));
         wait_for_rows(&hosts, reserve, 18, 1002);
+
+        // The new primary takes over what the upgrade has left.
+        let notes = || hosts.run(standby, "tamadactl doctor").unwrap_or_else(|it| it).contains("pg_buffercache");
+        assert!(notes());
+        hosts.succeeds(standby, "tamadactl upgrade --update-extensions");
+        assert!(!notes());
+        let outdated = "select count(*) from pg_available_extensions where installed_version <> default_version";
+        wait("the extension is updated", || (sql(&hosts, standby, outdated) == "0").then_some(()));
+    });
+}
+
+/// The setting changes while the command asks its question. Version 18 has no adminpack.
+#[test]
+#[ignore = "make test-all"]
+fn a_new_primary_that_admits_no_client_is_repaired_without_a_reserve() {
+    with_a_past(|hosts, primary| {
+        let answer = "until test -e go; do sleep 0.1; done; echo y";
+        let upgrade = "tamadactl upgrade --to 18 --no-reserve --without-backup";
+        hosts.succeeds(primary, &format!("({{ {answer}; }} | {upgrade}; echo ended with $?) >upgrade.log 2>&1 &"));
+        let printed = |text: &str| wait(text, || hosts.succeeds(primary, "cat upgrade.log").find(text));
+        printed("Are you sure");
+        let set = |value| format!("tamadactl edit-config --force -p session_preload_libraries={value}");
+        hosts.succeeds(primary, &set("adminpack"));
+        wait("it is set", || (sql(&hosts, primary, "show session_preload_libraries") == "adminpack").then_some(()));
+        hosts.succeeds(primary, "touch go");
+
+        printed("change the setting with: tamadactl edit-config");
+        let why = hosts.run(primary, "tamadactl why").unwrap_or_else(|it| it);
+        assert!(why.contains("adminpack") && why.contains("tamadactl edit-config"), "{why}");
+        hosts.succeeds(primary, &set("null"));
+        printed("ended with 0");
+        (0..3).for_each(|host| wait_for_rows(&hosts, host, 18, 1000));
     });
 }
 
