@@ -142,7 +142,8 @@ fn a_removal_keeps_an_upgrade_out_and_is_completed_when_its_claim_lapses() {
             hosts.spawn(leader, &format!("{full}; exec tamadactl member remove {name} --force >&3"), "removal");
         let claimed = format!("`member remove {name}` is in progress, begun by ");
         wait("the claim is taken", || hosts.succeeds(leader, "tamadactl list").contains(&claimed).then_some(()));
-        let curl = format!("curl -sS -m 60 --noproxy '*' --cacert /etc/tamada/ca.crt -u admin:{}", password.trim());
+        let tls = "--cacert /etc/tamada/ca.crt --cert /etc/tamada/host.crt --key /etc/tamada/host.key";
+        let curl = format!("curl -sS -m 60 --noproxy '*' {tls} -u admin:{}", password.trim());
         let start = r#"'{"action":"start","to":99,"without_backup":true}' https://localhost:8008/tamada/upgrade"#;
         let refusal = hosts.succeeds(leader, &format!("{curl} -w ' %{{http_code}}' -d {start}"));
         assert!(refusal.starts_with(&claimed) && refusal.ends_with(" 409"), "{refusal}");
