@@ -173,6 +173,7 @@ fn an_absent_member_sets_its_data_aside_and_returns_once_the_upgrade_is_finalize
         let [_, absent] = standbys(primary);
         hosts.cluster.stop(absent);
         leader(&hosts, primary, 1);
+        wait("its member key is gone", || hosts.run(primary, UPGRADE).unwrap_err().find("no way back"));
         hosts.succeeds(primary, &format!("{UPGRADE} --without-backup"));
         hosts.start(absent);
         wait("it waits", || hosts.cluster.log(absent).find("again when the upgrade is finalized"));
