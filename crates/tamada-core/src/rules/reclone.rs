@@ -10,14 +10,14 @@
 use std::time::Duration;
 
 use tamada_model::{
-    CloneSource, Cluster, Comparison, Divergence, Job, Member, OldData, Probe, ReadError, Role, Standstill, Stuck,
-    UpgradePhase, Upstream, WalSource,
+    CloneSource, Cluster, Comparison, DataState, Divergence, Job, Member, OldData, Probe, ReadError, Role, Standstill,
+    Stuck, UpgradePhase, Upstream, WalSource,
 };
 
 use crate::rules::divergence::follow_check::detached_findings;
 use crate::rules::divergence::rewind::{is_beyond_rewind, with_findings};
 use crate::rules::divergence::{DivergenceResult, classify_in_cluster, collision_beyond_rewind};
-use crate::rules::{pitr, upgrade, upstream};
+use crate::rules::{data, pitr, upstream};
 use crate::types::decision::{Decision, Fact, Reason, Step, Unusable};
 use crate::types::state::{Rewind, StateUpdate};
 use crate::types::view::{CompareWith, View};
@@ -57,8 +57,8 @@ pub fn plan(view: &View<'_>) -> Option<Result<Step, Hold>> {
 
 fn unusable(view: &View<'_>) -> Option<Unusable> {
     let rewind = view.state.divergence.rewind;
-    if view.cluster().is_some_and(|cluster| upgrade::has_retired_data(view, cluster)) {
-        return Some(Unusable::Retired);
+    if view.cluster().is_some_and(|cluster| data::state(view, cluster) == DataState::MissedUpgrade) {
+        return Some(Unusable::MissedUpgrade);
     }
     if view.has_unfinished_rewind() {
         return (rewind == Rewind::Failed || is_beyond_rewind(view)).then_some(Unusable::PartlyRewound);
@@ -90,7 +90,7 @@ fn is_inconsistent(view: &View<'_>) -> bool {
 fn replace(view: &View<'_>, cluster: &Cluster, unusable: Unusable) -> Result<Step, Hold> {
     let old_data = match unusable {
         Unusable::Behind(_) | Unusable::PartlyRewound | Unusable::NeverConsistent => OldData::Remove,
-        Unusable::TimelineIdCollision(_) | Unusable::Retired => OldData::SetAside,
+        Unusable::TimelineIdCollision(_) | Unusable::MissedUpgrade => OldData::SetAside,
     };
     let removes = old_data == OldData::Remove;
     // With a point-in-time recovery, the operator has agreed to replace all older data.
@@ -143,7 +143,7 @@ fn replace(view: &View<'_>, cluster: &Cluster, unusable: Unusable) -> Result<Ste
     // A collision stays on record until the data has moved, because the job may find no room.
     let updates = match unusable {
         Unusable::TimelineIdCollision(_) => detached_findings(view).0,
-        Unusable::Behind(_) | Unusable::PartlyRewound | Unusable::NeverConsistent | Unusable::Retired => {
+        Unusable::Behind(_) | Unusable::PartlyRewound | Unusable::NeverConsistent | Unusable::MissedUpgrade => {
             vec![StateUpdate::Rewind(Rewind::Unchecked)]
         }
     };

@@ -549,7 +549,7 @@ pub enum Unusable {
     /// Its history has another timeline with this ID than the leader's, and pg_rewind cannot tell the two apart.
     TimelineIdCollision(tamada_model::Timeline),
     /// It is of a major version that the cluster has left.
-    Retired,
+    MissedUpgrade,
 }
 
 /// When an interrupted rewind is retried.

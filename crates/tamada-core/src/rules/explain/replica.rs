@@ -27,7 +27,7 @@ pub(super) fn explain(reason: &Reason, view: &View<'_>) -> Option<Text> {
             Unusable::TimelineIdCollision(timeline) => format!(
                 "this member and the leader have different timelines with the same ID {timeline}, so the data is set aside"
             ),
-            Unusable::Retired => {
+            Unusable::MissedUpgrade => {
                 "this member was absent when the cluster changed its major version, so the data is set aside".into()
             }
         }),

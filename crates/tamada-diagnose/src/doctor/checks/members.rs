@@ -31,7 +31,10 @@ pub fn states(input: &Input<'_>, findings: &mut Findings) -> String {
     way_back(input, findings);
     for name in keys.members.keys().filter(|name| keys.data_state(name) == DataState::MissedUpgrade) {
         let message = format!("{name} {}, and stays stopped", DataState::MissedUpgrade.describe());
-        let hint = format!("tamadactl reinit {scope} {}", shell_word(name.as_str()));
+        let hint = format!(
+            "tamadactl why {scope} says whether its agent will clone it; to discard its data now: tamadactl reinit {scope} {}",
+            shell_word(name.as_str())
+        );
         findings.add(Status::Warning, Code::MissedUpgrade, message).on(name.as_str()).hint(hint);
     }
     for (name, entry) in keys.lost_members() {
