@@ -118,7 +118,9 @@ async fn make_plan(ctx: &mut Context, args: &Args, named: &NamedCluster, action:
 }
 
 async fn choose_leader(ctx: &mut Context, args: &Args, named: &NamedCluster) -> Result<MemberName, Failure> {
-    let current = named.cluster.leader_name().ok_or_else(|| Failure::command("This cluster has no leader"))?;
+    let cause = named.cluster.blocker(tamada_model::Action::Switchover).map(|blocker| blocker.to_string());
+    let no_leader = || Failure::command("This cluster has no leader").with_hints(cause);
+    let current = named.cluster.leader_name().ok_or_else(no_leader)?;
     let entered = match args.text(LEADER) {
         Some(name) => name.to_owned(),
         None if args.flag(FORCE) => current.to_string(),

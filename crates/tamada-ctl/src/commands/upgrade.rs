@@ -145,10 +145,9 @@ async fn post(ctx: &mut Context, named: &NamedCluster, request: &Value) -> Resul
     claim::require_free(ctx, named, Action::Upgrade).await?;
     let NamedCluster { cluster, scope, .. } = &ctx.read_again(named).await?;
     let Some((name, leader)) = cluster.leader_name().zip(cluster.leader_member()) else {
-        return Err(Failure::Command(format!(
-            "Cluster {scope} has no leader\nHint: see why with: {} why {scope}",
-            ctx.prog
-        )));
+        let cause = cluster.blocker(Action::Upgrade).map(|blocker| blocker.to_string());
+        let hint = cause.unwrap_or_else(|| format!("see why with: {} why {scope}", ctx.prog));
+        return Err(Failure::Command(format!("Cluster {scope} has no leader")).with_hints([hint]));
     };
     let (upgrade, _) = ENDPOINT.post(ctx, name, leader, request).await?;
     if request["dry_run"] != true {
