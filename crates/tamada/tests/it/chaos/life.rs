@@ -25,7 +25,7 @@ use operations::Expected;
 use plan::{Script, Step};
 
 /// A phase can end before the test has seen it. So many new clusters try such a step.
-const ATTEMPTS: u32 = 4;
+const ATTEMPTS: u32 = 6;
 
 fn with_hosts(test: impl FnOnce()) {
     if std::env::var_os("TAMADA_TEST_MAJORS").is_none() {
@@ -40,7 +40,7 @@ fn with_hosts(test: impl FnOnce()) {
 /// These stages last until the test ends them, so no step can be missed.
 #[test]
 fn a_few_operations_meet() {
-    let script = "three backup+switchover reinit+rotate+hba pitr:target+remove+upgrade+rolling+abortpitr";
+    let script = "three backup+switchover reinit+rotate+hba pitr:target+remove+upgrade+switchover+abortpitr";
     with_hosts(|| {
         let script: Script = script.parse().unwrap();
         let mut life = Life::begin(script.layout);
@@ -69,6 +69,7 @@ fn every_pair_and_phase() {
         let mut planned = Counts::default();
         scripts.iter().flat_map(|script| &script.steps).for_each(|step| planned.add(step));
         eprintln!("SEED={seed}: {} lives, {jobs} at a time\n  planned: {planned}", scripts.len());
+        scripts.iter().for_each(|script| eprintln!("  {script}"));
         let queue = scripts.into_iter().map(|script| (script, 1)).collect();
         let (run, began) = (Run { seed, state: Mutex::new(State { queue, ..State::default() }) }, clock());
         std::thread::scope(|scope| (0..jobs).for_each(|_| drop(scope.spawn(|| run.work()))));

@@ -180,7 +180,7 @@ impl Run {
 
 impl fmt::Display for Run {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let status = self.status.map_or("running".to_owned(), |status| status.to_string());
+        let status = self.status.map_or("not awaited yet".to_owned(), |status| status.to_string());
         write!(f, "tamadactl {} ({status})\n{}", self.arguments, self.output().trim_end())
     }
 }
