@@ -155,7 +155,7 @@ mod tests {
     fn no_command_is_offered_that_the_agents_would_refuse() {
         let offered = |check_only: bool| {
             let upgrade = json!({"id": 1, "from": "15", "to": "18", "phase": "checking", "check_only": check_only,
-                "since": "2030-01-31 12:00:00+00:00", "leader": "a", "members": {}, "old_system_id": "7"});
+                "since": "2030-01-31 12:00:00+00:00", "leader": "a", "members": {}, "old_system_id": "7000000000000000001"});
             let offers = [(None, json!("why")), (Some(Action::Restart), json!("restart"))];
             permitted(&tamada_wire::fixture::cluster(&[("upgrade", upgrade)]), offers)
         };

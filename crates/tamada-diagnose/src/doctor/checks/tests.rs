@@ -738,7 +738,7 @@ fn a_replica_without_any_backup_setup_is_one_finding() {
 #[test]
 fn what_an_upgrade_has_left_is_a_finding_also_after_the_next_check() {
     let key = json!({
-        "id": 2, "from": "18", "to": "19", "phase": "checked", "leader": "a", "members": {}, "old_system_id": "7",
+        "id": 2, "from": "18", "to": "19", "phase": "checked", "leader": "a", "members": {}, "old_system_id": "7000000000000000001",
         "follow_ups": {"statistics": "s", "old_extensions": "o", "rebuilds": "REINDEX INDEX i", "unknown": 1},
     });
     let mut case = Case::healthy();
