@@ -13,7 +13,8 @@ pub fn describe(named: &NamedCluster, pitr: &Pitr, response: &Value) -> String {
     let (cluster, member, target) = (&named.cluster, &pitr.member, &pitr.plan.target);
     let leader = cluster.leader_member().filter(|leader| leader.is_running() && leader.role == Some(Role::Primary));
     let archives = cluster.leader_name().filter(|_| leader.is_some() && pitr.phase == PitrPhase::Archiving);
-    let others: Vec<MemberName> = cluster.members.keys().filter(|name| *name != member).cloned().collect();
+    let others: Vec<MemberName> =
+        cluster.members.keys().filter(|name| *name != member && !cluster.stays_stopped(name)).cloned().collect();
     let backup = &response["backup"];
 
     let mut steps = Vec::from_iter(archives.map(|leader| format!("{leader} archives its last WAL.")));
