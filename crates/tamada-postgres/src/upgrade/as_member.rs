@@ -253,7 +253,8 @@ impl AsMember<'_> {
     /// The running server holds its pages, so the new version only computes how many it needs. Returns a warning.
     async fn try_huge_pages(&self) -> Result<Option<String>, PgError> {
         let Trial { step, marker, .. } = self.trial;
-        self.configure(Parameters::new()).await?;
+        // Even that loads the TLS files, whose paths may be relative to the member's data directory.
+        self.configure(parameters([("ssl", "off")])).await?;
         let (to, is_required) = (marker.to, self.show("huge_pages").await? == "on");
         let (size, pid) = (self.show("huge_page_size").await?, step.member.postmaster().map(|server| server.pid));
         let pool = step.files.run(move |_| Ok(Pool::read(size.parse().ok().filter(|kb| *kb > 0), pid))).await?;

@@ -8,7 +8,7 @@ use tamada_model::*;
 use crate::node::Node;
 
 /// A self-signed certificate that is marked as a CA, as many clusters use.
-fn certificate(dir: &Path, name: &str, host: &str) -> (PathBuf, PathBuf) {
+pub fn certificate(dir: &Path, name: &str, host: &str) -> (PathBuf, PathBuf) {
     use std::os::unix::fs::PermissionsExt as _;
     let key = KeyPair::generate().unwrap();
     let mut params = CertificateParams::new(vec![host.to_owned()]).unwrap();

@@ -255,7 +255,8 @@ async fn a_killed_pg_upgrade_is_undone_by_the_next_agent() {
 
 /// The running server reads none of these changes, as long as no probe has made the agent watch its files.
 async fn refuses_what_the_next_start_reads(a: &Node, plan: UpgradePlan) {
-    let huge = "huge_pages = on\nshared_buffers = 4TB\n";
+    crate::tls::certificate(&a.config.data_dir, "server", "localhost");
+    let huge = "huge_pages = on\nshared_buffers = 4TB\nssl = on\n";
     for (file, lines, expected) in [
         ("pg_hba.conf", "host replication all all reject\n", "does not admit replicator"),
         ("pg_hba.conf", "host all all all crypt\n", r#"method "crypt" CONTEXT: line 1"#),
