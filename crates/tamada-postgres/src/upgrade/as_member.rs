@@ -3,6 +3,7 @@
 //! Only what would disturb the running server is overridden. So whatever keeps the new version from starting, or from
 //! admitting a client, shows here, without a list of the parameters that can do that.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::PathBuf;
 
@@ -15,7 +16,7 @@ use super::huge_pages::Pool;
 use super::inventory::{QUERY_TIMEOUT, rows};
 use super::needs::{Needs, Request};
 use super::pg_upgrade::QUIET;
-use super::programs::{PORT, quote};
+use super::programs::{PORT, listed, quote};
 use super::refused;
 use super::servers::PrivateServer;
 use super::trial::Trial;
@@ -87,7 +88,7 @@ impl Trial<'_> {
             let member = AsMember { trial: self, directory: self.directory(self.marker.to), configured };
             let mut found = member.try_needs().await?;
             if index == 0 {
-                outdated = member.outdated_extensions().await?;
+                outdated = member.outdated_extensions(&mut found).await?;
                 member.create_logins().await?;
             }
             member.server().stop().await?;
@@ -176,14 +177,21 @@ impl AsMember<'_> {
         Ok(())
     }
 
-    async fn outdated_extensions(&self) -> Result<Vec<String>, PgError> {
+    /// Adds a warning about those that the new version lacks. `pg_upgrade` needs only their libraries.
+    async fn outdated_extensions(&self, warnings: &mut Vec<String>) -> Result<Vec<String>, PgError> {
         let client = &mut connect(&self.server().target()).await?;
         let available = rows(client, "SELECT name, default_version FROM pg_available_extensions").await?;
-        let outdated = self.trial.inventory.extensions.iter().filter_map(|(name, version)| {
-            let new = available.iter().find(|row| row.text(0) == *name).map_or("none".to_owned(), |row| row.text(1));
-            (new != *version).then(|| format!("{name} ({version}, new: {new})"))
-        });
-        Ok(outdated.collect())
+        let (to, mut outdated, mut missing) = (self.trial.marker.to, Vec::new(), BTreeSet::new());
+        for (name, version) in &self.trial.inventory.extensions {
+            match available.iter().find(|row| row.text(0) == *name).map(|row| row.text(1)) {
+                Some(new) => outdated.extend((new != *version).then(|| format!("{name} ({version}, new: {new})"))),
+                None => missing.extend([name.clone()]),
+            }
+        }
+        warnings.extend(listed(missing).map(|missing| {
+            format!("install these extensions for PostgreSQL {to}, or it can neither update nor create them: {missing}")
+        }));
+        Ok(outdated)
     }
 
     async fn create_logins(&self) -> Result<(), PgError> {

@@ -303,6 +303,7 @@ async fn what_an_upgrade_leaves_to_do_is_reported_until_it_is_done() {
     a.sql(TROUBLES).await;
     let mut b = Box::pin(standby(&a, "b")).await;
     Box::pin(refuses_a_plugin_of_the_primary(&a, &b, plan)).await;
+    Box::pin(warns_of_an_extension_that_is_not_installed(&a, &b, plan)).await;
     let warnings = Box::pin(build(&a, &b, plan)).await.concat();
     assert!(warnings.contains("CONCURRENTLY public.people_name") && warnings.contains("Unicode"), "{warnings}");
     job(&b, UpgradeJob::Exchange).await;
@@ -340,6 +341,15 @@ async fn what_an_upgrade_leaves_to_do_is_reported_until_it_is_done() {
     }
     assert_eq!(b.postgres.repeat_follow_ups(&steps).await, FollowUps::new());
     assert_eq!(b.sql(outdated).await, None);
+}
+
+async fn warns_of_an_extension_that_is_not_installed(a: &Node, b: &Node, plan: UpgradePlan) {
+    a.sql("UPDATE pg_extension SET extname = 'absent' WHERE extname = 'file_fdw'").await;
+    b.replays_all_of(a).await;
+    let warnings = check(b, plan).await.unwrap().warnings.concat();
+    assert!(warnings.ends_with("can neither update nor create them: absent"), "{warnings}");
+    a.sql("UPDATE pg_extension SET extname = 'file_fdw' WHERE extname = 'absent'").await;
+    b.replays_all_of(a).await;
 }
 
 /// Only the old version can load the plugin, and only the primary has the slot.
