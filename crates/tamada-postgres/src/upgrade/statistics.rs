@@ -79,7 +79,8 @@ impl Step<'_> {
             failed.entry(relation.database.clone()).or_default().insert(relation.oid, analyses);
             problems.push(format!("{} in the database {}: {}", relation.name, relation.database, error.with_causes()));
         }
-        self.upgrade.unanalyzed.set(failed);
+        // What is asked for after a success is about other data, such as that of the next upgrade.
+        self.upgrade.unanalyzed.set(if problems.is_empty() { Failed::new() } else { failed });
         problems.sort();
         Ok(listed(problems).map(|problems| format!("statistics are missing, because ANALYZE fails for {problems}")))
     }

@@ -341,6 +341,11 @@ async fn what_an_upgrade_leaves_to_do_is_reported_until_it_is_done() {
     }
     assert_eq!(b.postgres.repeat_follow_ups(&steps).await, FollowUps::new());
     assert_eq!(b.sql(outdated).await, None);
+
+    // As after the next upgrade, if another member has made the first attempt.
+    b.sql("DELETE FROM pg_statistic WHERE starelid = 't'::regclass").await;
+    b.postgres.repeat_follow_ups(&steps).await;
+    assert_eq!(b.sql("SELECT attname FROM pg_stats WHERE tablename = 't'").await.as_deref(), Some("n"));
 }
 
 async fn warns_of_an_extension_that_is_not_installed(a: &Node, b: &Node, plan: UpgradePlan) {
