@@ -1,5 +1,6 @@
 //! Repeats on the primary what a major upgrade has left undone, and keeps the `upgrade` key's account of it true.
 
+use std::collections::BTreeMap;
 use std::future::ready;
 use std::time::Duration;
 
@@ -17,27 +18,68 @@ const LONGEST_INTERVAL: Duration = Duration::from_secs(300);
 const REST_FACTOR: u32 = 20;
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Each follow-up, and whether it has been tried since it was asked for.
-type Due = Vec<(FollowUp, bool)>;
+/// Each follow-up, and whether the key has the result of an attempt.
+type Due = BTreeMap<FollowUp, bool>;
+
+/// Each follow-up has its own pace, so that a slow one does not hold up the others.
+#[derive(Default)]
+struct Schedule {
+    due: Due,
+    attempts: BTreeMap<FollowUp, Deadline>,
+}
 
 struct Repeater {
     context: Context,
-    due: Due,
+    schedule: Schedule,
+    left: FollowUps,
     since: Stopwatch,
 }
 
 pub fn start(context: &Context) {
-    context.spawn(Repeater { context: context.clone(), due: Due::new(), since: Stopwatch::start() });
+    let (schedule, left) = (Schedule::default(), FollowUps::new());
+    context.spawn(Repeater { context: context.clone(), schedule, left, since: Stopwatch::start() });
 }
 
+/// Only the data knows what is left to rebuild: a recovery or a failover can undo a `REINDEX`, and a released agent
+/// drops the key's entry. So each new primary looks once.
 fn due_in(cluster: &Cluster) -> Due {
     let is_idle = cluster.active_upgrade().is_none() && cluster.active_pitr().is_none();
-    let follow_ups = cluster.upgrade.iter().filter(|_| is_idle).flat_map(|key| &key.value.follow_ups);
-    follow_ups.map(|(step, left)| (*step, !left.is_empty())).collect()
+    let Some(key) = cluster.upgrade.as_ref().filter(|_| is_idle) else { return Due::new() };
+    let listed = key.value.follow_ups.iter().map(|(step, left)| (*step, !left.is_empty()));
+    let mut due: Due = listed.collect();
+    due.entry(FollowUp::Rebuilds).or_insert(false);
+    due
 }
 
 fn due_here(report: &Report) -> Due {
     report.cluster.as_deref().filter(|_| report.is_working_primary(clock::now().mono)).map(due_in).unwrap_or_default()
+}
+
+impl Schedule {
+    /// Returns whether anything has changed.
+    fn update(&mut self, due: Due) -> bool {
+        self.attempts.retain(|step, _| due.contains_key(step));
+        for (step, is_tried) in &due {
+            if self.due.get(step) != Some(is_tried) {
+                self.attempts.insert(*step, Deadline::after(Duration::ZERO));
+            }
+        }
+        std::mem::replace(&mut self.due, due) != self.due
+    }
+
+    /// The time until the next attempt, and its entry of [`Due`]. What has not been tried comes first.
+    fn next(&self) -> Option<(Duration, bool, FollowUp)> {
+        self.attempts.iter().map(|(step, at)| (at.left(), self.due.get(step) == Some(&true), *step)).min()
+    }
+
+    /// An entry of the key is repeated until it is gone there.
+    fn rest(&mut self, step: FollowUp, is_done: bool, time: Duration) {
+        if is_done && step == FollowUp::Rebuilds && self.due.get(&step) == Some(&false) {
+            self.attempts.remove(&step);
+        } else {
+            self.attempts.insert(step, Deadline::after(time));
+        }
+    }
 }
 
 impl Service for Repeater {
@@ -46,31 +88,22 @@ impl Service for Repeater {
     const LONGEST_ROUND: Duration = Duration::from_secs(6 * 3600);
 
     fn has_news(&mut self, input: &Input) -> bool {
-        let due = due_here(&input.report);
-        let is_new = due != self.due;
+        let is_new = self.schedule.update(due_here(&input.report));
         if is_new {
-            (self.due, self.since) = (due, Stopwatch::start());
+            self.since = Stopwatch::start();
+            self.left.retain(|step, _| self.schedule.due.contains_key(step));
         }
         is_new
     }
 
     async fn round(&mut self, _: &Input) -> Round {
-        if self.due.is_empty() {
-            return Round::default();
-        }
-        let (mut reports, begin) = (self.context.reports.clone(), Stopwatch::start());
-        let steps: Vec<FollowUp> = self.due.iter().map(|(step, _)| *step).collect();
-        let superseded = async { drop(reports.wait_for(|report| due_here(report) != self.due).await) };
-        let left = tokio::select! {
-            left = self.context.postgres.repeat_follow_ups(&steps) => left,
-            // The next round comes even if the change is undone before it is seen as news.
-            () = superseded => return Round { next: Next::Within(SHORTEST_INTERVAL), ..Round::default() },
+        let failure = match self.schedule.next() {
+            Some((wait, is_tried, step)) if wait.is_zero() => self.attempt(step, is_tried).await.err(),
+            Some(_) | None => None,
         };
-        let interval = (self.since.time() / 10).clamp(SHORTEST_INTERVAL, LONGEST_INTERVAL);
-        let next = Next::Within(interval.max(begin.time() * REST_FACTOR));
-        let mut problems: Vec<String> = left.values().map(|text| format!("after the major upgrade: {text}")).collect();
-        problems.extend(self.publish(&left).await.err());
-        Round { problems, next, ..Round::default() }
+        let problems = self.left.values().map(|text| format!("after the major upgrade: {text}"));
+        let next = self.schedule.next().map_or(Next::OnNews, |(wait, ..)| Next::Within(wait));
+        Round { problems: problems.chain(failure).collect(), next, ..Round::default() }
     }
 
     fn recover(&mut self) {}
@@ -81,15 +114,62 @@ impl Service for Repeater {
 }
 
 impl Repeater {
-    async fn publish(&self, left: &FollowUps) -> Result<(), String> {
-        let me = self.context.report().name.clone();
+    /// News interrupt the attempt, which then stays due.
+    async fn attempt(&mut self, step: FollowUp, is_tried: bool) -> Result<(), String> {
+        let (mut reports, begin, steps) = (self.context.reports.clone(), Stopwatch::start(), [step]);
+        let superseded = async { drop(reports.wait_for(|report| due_here(report) != self.schedule.due).await) };
+        let left = tokio::select! {
+            left = self.context.postgres.repeat_follow_ups(&steps) => left,
+            () = superseded => return Ok(()),
+        };
+        let interval = (self.since.time() / 10).clamp(SHORTEST_INTERVAL, LONGEST_INTERVAL);
+        self.schedule.rest(step, left.is_empty(), interval.max(begin.time() * REST_FACTOR));
+        self.left.remove(&step);
+        self.left.extend(left);
+        self.publish(step, is_tried).await
+    }
+
+    async fn publish(&self, step: FollowUp, is_tried: bool) -> Result<(), String> {
+        let (me, left) = (self.context.report().name.clone(), self.left.get(&step));
+        // The key has no entry, and needs none.
+        if left.is_none() && !self.schedule.attempts.contains_key(&step) {
+            return Ok(());
+        }
         let change = |cluster: Cluster| {
-            let is_current = due_in(&cluster) == self.due && cluster.leader_name() == Some(&me);
-            let next = cluster.upgrade.map(|key| key.value).filter(|upgrade| is_current && upgrade.follow_ups != *left);
-            let write = |next| Change::Write(Operation::Upgrade(Box::new(next)), ());
-            ready(Ok::<_, String>(next.map_or(Change::Keep(()), |next| write(next.with_follow_ups(left.clone())))))
+            let is_current = due_in(&cluster).get(&step) == Some(&is_tried) && cluster.leader_name() == Some(&me);
+            let key = cluster.upgrade.filter(|key| is_current && key.value.follow_ups.get(&step) != left);
+            ready(Ok::<_, String>(key.map_or(Change::Keep(()), |key| {
+                let mut follow_ups = key.value.follow_ups.clone();
+                follow_ups.remove(&step);
+                follow_ups.extend(left.map(|left| (step, left.clone())));
+                Change::Write(Operation::Upgrade(Box::new(key.value.with_follow_ups(follow_ups))), ())
+            })))
         };
         let written = update(&*self.context.dcs, key::Operation, Deadline::after(WRITE_TIMEOUT), change).await;
         written.map_err(|error| format!("could not write the upgrade key: {error}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use FollowUp::{ExtensionUpdates, Rebuilds, Statistics};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_follow_up_holds_up_no_other() {
+        let (mut schedule, hour) = (Schedule::default(), Duration::from_secs(3600));
+        schedule.update([(Statistics, true), (Rebuilds, true)].into());
+        schedule.rest(Statistics, false, hour);
+        schedule.rest(Rebuilds, false, LONGEST_INTERVAL);
+        assert_eq!(schedule.next(), Some((LONGEST_INTERVAL, true, Rebuilds)));
+
+        assert!(schedule.update([(Statistics, true), (Rebuilds, false)].into()));
+        schedule.rest(Rebuilds, true, LONGEST_INTERVAL);
+        assert_eq!(schedule.next(), Some((hour, true, Statistics)));
+
+        tokio::time::advance(hour).await;
+        schedule.update([(Statistics, true), (ExtensionUpdates, false), (Rebuilds, false)].into());
+        assert_eq!(schedule.next(), Some((Duration::ZERO, false, ExtensionUpdates)));
     }
 }

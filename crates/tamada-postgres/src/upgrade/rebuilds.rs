@@ -141,7 +141,7 @@ impl Notes {
             format!("queries on the new version may give wrong results until you do this there: {remedies}. {causes}")
         });
         let others = listed(self.warnings.iter().cloned())
-            .map(|warnings| format!("{warnings} When that is cured, delete {FILE} on the new primary."));
+            .map(|warnings| format!("{warnings} When that is cured, delete {FILE} on every member."));
         rebuild.into_iter().chain(others).reduce(|first, second| format!("{first} {second}"))
     }
 }
@@ -166,7 +166,11 @@ impl Step<'_> {
     /// With their present names, and those of their databases.
     async fn still_stale(&self, notes: &Notes) -> Result<Vec<(String, Stale)>, PgError> {
         let mut found = Vec::new();
-        for row in rows(&mut self.session(None).await?, "SELECT oid, datname FROM pg_database ORDER BY 2").await? {
+        if notes.stale.is_empty() {
+            return Ok(found);
+        }
+        let open = "SELECT oid, datname FROM pg_database WHERE datallowconn AND datconnlimit <> -2 ORDER BY 2";
+        for row in rows(&mut self.session(None).await?, open).await? {
             let (database, name) = (row.number(0).unwrap_or_default(), row.text(1));
             let recorded = notes.stale.iter().filter(|stale| stale.database == database);
             let recorded: BTreeMap<&str, &Stale> = recorded.map(|stale| (stale.row.as_str(), stale)).collect();
@@ -194,7 +198,7 @@ mod tests {
              Checking for c     ok\nChecking for extension updates     notice\n\nUpdate them.\n",
         );
         let expected = "pg_upgrade: Your installation contains odd things. When that is cured, delete \
-                        pg_stat/tamada.upgrade.json on the new primary.";
+                        pg_stat/tamada.upgrade.json on every member.";
         assert_eq!(notes.describe(&[]).as_deref(), Some(expected));
     }
 }

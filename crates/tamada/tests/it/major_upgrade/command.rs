@@ -59,10 +59,16 @@ fn upgrade_finalize_and_fail_over(from: u32) {
             });
         }
         assert_eq!(leader(&hosts, standby, 2), primary);
+        // The standbys' data needs a cure that the key does not list, as after a REINDEX that a failover has lost.
+        for host in [standby, reserve] {
+            let notes = hosts.cluster.data_dir(host).join("pg_stat/tamada.upgrade.json");
+            std::fs::write(notes, r#"{"warnings": ["It has odd things."]}"#).unwrap();
+        }
         hosts.cluster.kill_host(primary);
         let writes = |host: &usize| try_sql(&hosts, *host, "insert into t values (-1)").is_some();
         wait("a standby takes over", || [standby, reserve].into_iter().find(writes));
         wait_for_rows(&hosts, reserve, 18, 1002);
+        wait("it is reported", || hosts.run(standby, "tamadactl upgrade").ok()?.find("Warning: It has odd things."));
 
         // The new primary takes over what the upgrade has left.
         let notes = || hosts.run(standby, "tamadactl doctor").unwrap_or_else(|it| it).contains("pg_buffercache");
