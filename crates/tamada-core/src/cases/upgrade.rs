@@ -24,6 +24,7 @@ pub fn parse(line: &str, fixture: &mut Fixture) {
     use UpgradePhase as P;
     let mut parts = line.split(',').map(str::trim);
     let phase = parts.next().and_then(P::parse).expect("a phase");
+    let step = if phase.is_committed() { UpgradeStep::Checked } else { UpgradeStep::Pending };
     let mut upgrade = Upgrade {
         plan: plan(),
         phase,
@@ -31,7 +32,7 @@ pub fn parse(line: &str, fixture: &mut Fixture) {
         paused_at: None,
         resumed_at: None,
         leader: "a".into(),
-        members: ["a", "b", "c"].map(|name| (name.into(), UpgradeReport::default())).into(),
+        members: ["a", "b", "c"].map(|name| (name.into(), UpgradeReport { step, ..UpgradeReport::default() })).into(),
         reserve: Some("c".into()),
         old_system_id: our_system_id(),
         new_system_id: (!matches!(phase, P::Checking | P::Stopping | P::Upgrading)).then(other_system_id),
@@ -88,10 +89,14 @@ pub fn marker(stage: &str) -> LocalUpgrade {
 }
 
 pub fn render(upgrade: &Upgrade) -> String {
+    // After the commit, every member that takes part has passed its check.
+    let is_before_commit =
+        upgrade.phase.can_be_aborted() || matches!(upgrade.phase, UpgradePhase::Checked | UpgradePhase::Aborted);
+    let implied = if is_before_commit { UpgradeStep::Pending } else { UpgradeStep::Checked };
     let reports = upgrade.members.iter().filter_map(|(name, report)| match &report.error {
         Some(error) => Some(format!("{name} failed ({error})")),
         None if report.stopped_for_rollback => Some(format!("{name} stopped for rollback")),
-        None => (report.step != UpgradeStep::Pending).then(|| format!("{name} {}", report.step.text())),
+        None => (report.step > implied).then(|| format!("{name} {}", report.step.text())),
     });
     let left = upgrade.follow_ups.iter().map(|(step, left)| format!("{} left ({left})", step.name()));
     std::iter::once(upgrade.phase.text().to_owned()).chain(reports).chain(left).collect::<Vec<_>>().join(", ")

@@ -1,7 +1,7 @@
 //! What this member's data is worth. The answer does not depend on the operation in progress, decides which situation
 //! the member is in, and is published in the member key.
 
-use tamada_model::{Cluster, ControlState, DataDir, DataState, Stuck, UpgradeStage, WalPoint};
+use tamada_model::{Cluster, ControlState, DataDir, DataState, Stuck, UpgradeStage, UpgradeStep, WalPoint};
 
 use crate::rules::{catch_up, pitr, upgrade};
 use crate::types::decision::Reason;
@@ -45,7 +45,10 @@ fn of_other_version(view: &View<'_>, cluster: &Cluster) -> Option<DataState> {
         return Some(DataState::Upgrading);
     }
     let upgrade = upgrade.filter(|_| upgrade::has_retired_data(view, cluster))?;
-    let took_part = upgrade.members.contains_key(me) && upgrade.replaced_system_id() == view.system_id();
+    // A rollback lists every member that stops for it. If it is given up, that has not made them part of the upgrade.
+    let is_listed =
+        upgrade.step_of(me).is_some_and(|step| step >= UpgradeStep::Checked || !upgrade.phase.is_committed());
+    let took_part = is_listed && upgrade.replaced_system_id() == view.system_id();
     Some(if took_part { DataState::Retired } else { DataState::MissedUpgrade })
 }
 
