@@ -12,6 +12,8 @@ pub enum DataState {
     Behind,
     /// It has diverged and cannot be rewound, or needs WAL that is gone.
     Stuck,
+    /// Partly rewound. It cannot be started until a rewind from a primary has succeeded.
+    Rewinding,
     /// From before the last point-in-time recovery. It is replaced once there is a primary.
     PredatesRecovery,
     /// Overwritten by a point-in-time recovery that has not been completed on this member.
@@ -33,10 +35,11 @@ pub enum DataState {
 }
 
 impl DataState {
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 13] = [
         Self::Current,
         Self::Behind,
         Self::Stuck,
+        Self::Rewinding,
         Self::PredatesRecovery,
         Self::Restoring,
         Self::Upgrading,
@@ -54,6 +57,7 @@ impl DataState {
             Self::Current => "current",
             Self::Behind => "behind",
             Self::Stuck => "stuck",
+            Self::Rewinding => "rewinding",
             Self::PredatesRecovery => "predates recovery",
             Self::Restoring => "restoring",
             Self::Upgrading => "upgrading",
@@ -76,6 +80,7 @@ impl DataState {
             Self::Current => "has the cluster's current data",
             Self::Behind => "has not caught up since it was cloned or restored",
             Self::Stuck => "has diverged, or needs WAL that is gone",
+            Self::Rewinding => "has not finished a rewind",
             Self::PredatesRecovery => "has data from before the last point-in-time recovery",
             Self::Restoring => "has been overwritten by a restore",
             Self::Upgrading => "has not finished a major upgrade",

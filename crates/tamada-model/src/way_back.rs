@@ -5,8 +5,8 @@ use std::fmt;
 use std::sync::Arc;
 
 use crate::{
-    CandidateRule, Cluster, DataState, Member, MemberName, Obstacle, OutdatedSync, PeerResponse, PeerStatus, PitrPhase,
-    Settings, SyncState, WalPoint,
+    CandidateRule, Cluster, DataState, MAX_SHUTDOWN_RECORD, Member, MemberName, Obstacle, OutdatedSync, PeerResponse,
+    PeerStatus, PitrPhase, Settings, SyncState, WalBytes, WalPoint,
 };
 
 /// Why an operation cannot be taken back.
@@ -57,7 +57,7 @@ impl Cluster {
             return Some(NoWayBack::ReserveAbsent(reserve.clone()));
         };
         let exclusion = match self.data_state(reserve) {
-            DataState::Reserve => Exclusion::Race(member.tags.promotion_obstacle(true)?),
+            DataState::Reserve => Exclusion::Race(veto(member)?),
             data => Exclusion::Data(data),
         };
         Some(NoWayBack::ReserveUnusable(reserve.clone(), exclusion))
@@ -112,7 +112,10 @@ impl Cluster {
     ) -> Option<SyncState> {
         let sync = self.sync_for_race(settings).filter(|_| !self.is_sync_outdated())?;
         let is_complete = |(name, member): &(&MemberName, &Arc<Member>)| {
-            let has_all = member.stopped_at.is_some_and(|at| at.timeline == end.timeline && at.lsn >= end.lsn);
+            // WAL beyond the leader's last record is of another history with the same timeline ID.
+            let last_record = end.lsn..=end.lsn + WalBytes::new(MAX_SHUTDOWN_RECORD);
+            let has_all =
+                member.stopped_at.is_some_and(|at| at.timeline == end.timeline && last_record.contains(&at.lsn));
             *name != leader && has_all && member.data == Some(DataState::Current) && !member.tags.nofailover()
         };
         let mut standbys: Vec<MemberName> = self.members.iter().filter(is_complete).map(|it| it.0.clone()).collect();
@@ -145,14 +148,14 @@ impl Cluster {
         if electable.is_empty() { Err(NoWayBack::NoneElectable(excluded)) } else { Ok(electable) }
     }
 
-    /// A member whose position is unknown is taken to have the published one.
+    /// Current data whose position is unknown is taken to have the published one.
     fn exclusion(&self, candidate: &Contender<'_>, all: &[Contender<'_>], settings: &Settings) -> Option<Exclusion> {
         let Contender { name, member, data, end } = *candidate;
         let sync = self.sync_for_race(settings);
-        if data.can_be_promoted() && member.tags.promotion_obstacle(true).is_some() {
-            return Some(Exclusion::Race(Obstacle::NoFailover));
+        if let Some(obstacle) = veto(member).filter(|_| data.can_be_promoted()) {
+            return Some(Exclusion::Race(obstacle));
         }
-        if !(data == DataState::Current || data == DataState::Behind && sync.is_none()) {
+        if !(data == DataState::Current || data == DataState::Behind && sync.is_none() && end.is_some()) {
             return Some(Exclusion::Data(data));
         }
         if sync.is_some() && self.is_sync_outdated() {
@@ -176,6 +179,11 @@ impl Cluster {
         });
         (votes.count() < sync.votes_needed(name)).then_some(Exclusion::LacksVotes)
     }
+}
+
+/// What keeps a member from leading whatever its data, even after a manual failover.
+fn veto(member: &Member) -> Option<Obstacle> {
+    member.tags.promotion_obstacle(true).or(member.stalled.as_ref().map(|_| Obstacle::Stalled))
 }
 
 /// The key of an agent that has exited lasts for up to one `ttl`.
@@ -205,6 +213,9 @@ impl NoWayBack {
                     or_lose.unwrap_or_default()
                 )
             }
+            Self::ReserveUnusable(_, Exclusion::Data(DataState::Unknown) | Exclusion::Race(Obstacle::Stalled)) => {
+                "check its disk, and that the old version's programs are installed".into()
+            }
             Self::NoReserve | Self::ReserveUnusable(_, Exclusion::Data(_)) => "only a backup leads back".into(),
             Self::ReserveAbsent(_) => "start its agent".into(),
             Self::ReserveUnusable(..) => "remove the tag, and reload its agent".into(),
@@ -217,7 +228,7 @@ impl Exclusion {
     fn yields_to_failover(&self) -> bool {
         match self {
             Self::Data(data) => data.can_be_promoted(),
-            Self::Race(obstacle) => !matches!(obstacle, Obstacle::NoFailover | Obstacle::NoApiUrl),
+            Self::Race(obstacle) => !matches!(obstacle, Obstacle::NoFailover | Obstacle::Stalled | Obstacle::NoApiUrl),
             Self::OutdatedSync | Self::LacksVotes => true,
         }
     }

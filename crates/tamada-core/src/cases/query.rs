@@ -8,9 +8,13 @@ use crate::rules::data;
 use crate::types::view::View;
 use crate::{next_pitr, next_upgrade};
 
-/// `data`, `plan for a`, `abort`, `abort to b` or `rollback`.
+/// `data`, `plan for a`, `abort`, `abort to b`, `rollback` or `finalize`.
 pub fn answer(query: &str, view: &View<'_>, cluster: &Cluster) -> String {
     let mut tokens = Tokens::new(query);
+    let upgrade = |request| {
+        let next = next_upgrade(&request, cluster, view.settings, view.now.wall);
+        next.map_or_else(|why| why.to_string(), |upgrade| upgrade.phase.text().into())
+    };
     if tokens.eat("data") {
         let end = data::stopped_at(view).filter(|_| !view.is_running() && cluster.active_pitr().is_some());
         let end = end.map(|end| format!(", ends on tl {} {}", end.timeline, end.lsn));
@@ -22,8 +26,9 @@ pub fn answer(query: &str, view: &View<'_>, cluster: &Cluster) -> String {
         let request = PitrRequest::Abort { id: 1, member: tokens.eat("to").then(|| tokens.member()) };
         next_pitr(&request, cluster, view.settings).map_or_else(|why| why.to_string(), |pitr| pitr.phase.text().into())
     } else if tokens.eat("rollback") {
-        let next = next_upgrade(&UpgradeRequest::Rollback { id: 1 }, cluster, view.settings, view.now.wall);
-        next.map_or_else(|why| why.to_string(), |upgrade| upgrade.phase.text().into())
+        upgrade(UpgradeRequest::Rollback { id: 1 })
+    } else if tokens.eat("finalize") {
+        upgrade(UpgradeRequest::Finalize { id: 1 })
     } else {
         tokens.unexpected()
     }

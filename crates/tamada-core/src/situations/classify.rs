@@ -146,6 +146,7 @@ pub(super) fn usual_situation<'v>(view: &View<'v>, cluster: &'v Arc<Cluster>) ->
         D::Current
         | D::Behind
         | D::Stuck
+        | D::Rewinding
         | D::PredatesRecovery
         | D::Upgrading
         | D::Reserve

@@ -30,19 +30,24 @@ pub(super) fn add_way_out(diagnosis: &mut Diagnosis, view: &View<'_>) {
     ));
 }
 
+fn reserve(view: &View<'_>, command: &str) -> Text {
+    let finalize = format!("let it join with: {command} --finalize");
+    match view.cluster().map_or(DataState::Reserve, |cluster| data::state(view, cluster)) {
+        DataState::Reserve if view.me.tags.nofailover() => why("this member is the reserve, but is tagged nofailover")
+            .hint(format!("{finalize}; or remove the tag, to have a way back")),
+        DataState::Reserve => why("this member keeps the data from before the upgrade, as the way back")
+            .hint(format!("{finalize}; or go back with: {command} --rollback")),
+        DataState::Unknown => why("this member is the reserve, but cannot read the data from before the upgrade")
+            .hint(format!("{finalize}; or check its disk and the old version's programs, to have a way back")),
+        _ => why("this member is the reserve, but no longer has the data from before the upgrade").hint(finalize),
+    }
+}
+
 pub(super) fn explain(reason: &Reason, view: &View<'_>) -> Option<Text> {
     let Reason::Upgrade(status) = reason else { return None };
     let command = format!("tamadactl upgrade {}", view.me.scope);
     Some(match status {
-        U::Reserve
-            if let Some(cluster) = view.cluster()
-                && data::state(view, cluster) != DataState::Reserve =>
-        {
-            why("this member is the reserve, but no longer has the data from before the upgrade")
-                .hint(format!("let it join with: {command} --finalize"))
-        }
-        U::Reserve => why("this member keeps the data from before the upgrade, as the way back")
-            .hint(format!("let it join with: {command} --finalize; or go back with: {command} --rollback")),
+        U::Reserve => reserve(view, &command),
         U::ReserveLost => why("only the reserve has the old version's data, and it may have accepted commits")
             .hint(format!("start it; or return to the new version, without those commits: {command} --abort")),
         U::MayNotLead(cause) => why(race::cause(cause, view)),

@@ -33,7 +33,9 @@ pub enum UpgradeRefusal {
     NoWayBack,
     NoRollback(NoWayBack),
     /// The reserve may have the only data that works.
-    NoNewPrimary,
+    NoNewPrimary {
+        can_roll_back: bool,
+    },
     NewDataGone,
     WrongPhase(UpgradePhase),
     /// The request names an upgrade that is not the latest one.
@@ -73,9 +75,10 @@ impl fmt::Display for UpgradeRefusal {
                  hours; take one, or accept that with --without-backup",
             ),
             Self::NoRollback(obstacle) => write!(f, "{obstacle}; {}", obstacle.remedy()),
-            Self::NoNewPrimary => f.write_str(
-                "no primary runs the new version, and finalizing would remove the way back; repair that first, or use \
-                 upgrade --rollback",
+            Self::NoNewPrimary { can_roll_back } => write!(
+                f,
+                "no primary runs the new version, and finalizing would remove the way back; repair that first{}",
+                if *can_roll_back { ", or use upgrade --rollback" } else { "" }
             ),
             Self::NewDataGone => f.write_str("the new version's data is gone; start the reserve, or restore a backup"),
             Self::WrongPhase(UpgradePhase::Checked | UpgradePhase::Aborted | UpgradePhase::RolledBack) => {
@@ -86,7 +89,9 @@ impl fmt::Display for UpgradeRefusal {
             }
             Self::WrongPhase(phase) => {
                 let hint = match phase {
-                    UpgradePhase::Completed => "; end it with upgrade --finalize or upgrade --rollback",
+                    UpgradePhase::Completed => {
+                        "; end it with upgrade --finalize; the upgrade command shows whether --rollback is possible"
+                    }
                     phase if phase.can_be_aborted() => "; wait for it, or end it with upgrade --abort",
                     _ => ", and can no longer be aborted; wait for it",
                 };
@@ -129,7 +134,9 @@ pub fn next_upgrade(
         UpgradeRequest::Finalize { id } => {
             let next = advance(*id, |phase| phase == UpgradePhase::Completed, UpgradePhase::Finalized)?;
             let is_safe = cluster.upgrade_reserve().is_none() || has_primary(cluster);
-            is_safe.then_some(next).ok_or(UpgradeRefusal::NoNewPrimary)
+            is_safe
+                .then_some(next)
+                .ok_or(UpgradeRefusal::NoNewPrimary { can_roll_back: cluster.rollback_obstacle().is_none() })
         }
     }
 }
@@ -317,7 +324,10 @@ mod tests {
     fn the_reserve_is_given_up_only_while_the_new_version_serves() {
         let refusal = |leader, key| request(&UpgradeRequest::Finalize { id: 1 }, &[leader, key]).err();
         assert_eq!(refusal("member a: primary", "upgrade: completed"), None);
-        assert_eq!(refusal("member a: stopped", "upgrade: completed"), Some(UpgradeRefusal::NoNewPrimary));
+        assert!(matches!(
+            refusal("member a: stopped", "upgrade: completed"),
+            Some(UpgradeRefusal::NoNewPrimary { .. })
+        ));
         assert_eq!(refusal("member a: stopped", "upgrade: finalized"), None);
     }
 
