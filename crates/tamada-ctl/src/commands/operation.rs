@@ -168,7 +168,7 @@ pub fn stalled(ctx: &Context, named: &NamedCluster, operation: &str, phase: &str
 pub async fn until_members_run(ctx: &mut Context, named: &NamedCluster) -> Result<(), Failure> {
     let (mut steps, mut line) = (Steps::of(None), LastLine::default());
     let check = async |ctx: &mut Context, now: NamedCluster| {
-        let Some(what) = awaited(&now.cluster) else { return Ok(Poll::Done(now)) };
+        let Some(what) = expected(&now.cluster) else { return Ok(Poll::Done(now)) };
         require_promotable_data(ctx, &now)?;
         // A change does not extend the wait, because a member may come and go forever.
         line.show(ctx, format!("Waiting for {what}"));
@@ -196,6 +196,11 @@ pub fn left_behind(prog: &str, named: &NamedCluster, name: &MemberName) -> Strin
         format!("clone it again with: {prog} reinit {scope} {word}")
     };
     format!("{name} {}; {cure}", named.cluster.data_state(name).describe())
+}
+
+/// What the agents will bring about unaided. In pause they start no server and elect no leader.
+fn expected(cluster: &Cluster) -> Option<String> {
+    awaited(cluster).filter(|_| !race_settings(cluster).pause)
 }
 
 /// Fails if the lock is free, and every member needs a primary to get the cluster's data from.
@@ -276,6 +281,12 @@ mod tests {
         for key in [json!({"data": "missed upgrade"}), json!({"data": "stuck"}), json!({"stuck": "WAL is gone"})] {
             assert_eq!(with(key), None);
         }
+    }
+
+    #[test]
+    fn nothing_is_expected_of_a_paused_cluster() {
+        let with = |pause: bool| expected(&tamada_wire::fixture::cluster(&[("config", json!({"pause": pause}))]));
+        assert_eq!((with(false).as_deref(), with(true)), (Some("a primary"), None));
     }
 
     #[test]
