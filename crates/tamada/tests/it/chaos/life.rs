@@ -56,8 +56,8 @@ fn every_pair_and_phase() {
     let variable = |name: &str| std::env::var(format!("TAMADA_CHAOS_{name}")).ok().filter(|value| !value.is_empty());
     let seed =
         variable("SEED").map_or_else(|| fastrand::u64(..1_000_000), |seed| seed.parse().expect("SEED is a number"));
-    // A life mostly waits.
-    let default_jobs = || std::thread::available_parallelism().map_or(1, |cores| 2 * cores.get());
+    // A life often waits. With twice as many as cores, requests between its members time out.
+    let default_jobs = || std::thread::available_parallelism().map_or(1, |cores| cores.get() + 1);
     let jobs = variable("JOBS").map_or_else(default_jobs, |jobs| jobs.parse().expect("JOBS is a number"));
     let scripts: Vec<Script> = match variable("LIFE") {
         Some(text) => {
@@ -137,7 +137,10 @@ impl Run {
             self.state().lives += 1;
             match caught(|| Life::begin(script.layout)) {
                 Ok(life) => self.live(life, &script, attempt),
-                Err(error) => self.fail(&script, &format!("the cluster did not start: {error}")),
+                Err(error) => {
+                    self.fail(&script, &format!("the cluster did not start: {error}"));
+                    self.state().queue.extend((attempt == 1).then_some((script, 2)));
+                }
             }
         }
     }

@@ -17,6 +17,7 @@ use crate::cluster::{LIMIT, clock, poll_for};
 
 /// How long a command may take before the next begins, or the stage that it may be waiting for is released.
 const TURN: Duration = Duration::from_secs(6);
+const DCS_WRITE: Duration = Duration::from_millis(15);
 /// The claim of a frozen command lasts longer than this.
 const FROZEN_CLAIM: Duration = Duration::from_secs(20);
 
@@ -195,7 +196,11 @@ impl Life {
         match stage.hold {
             Hold::Start => {}
             Hold::Program(_) => self.await_held(|| self.gate.holds_a_program()),
-            Hold::Phase(phase) => self.await_held(|| self.phases().iter().any(|it| it == phase)),
+            Hold::Phase(phase) => {
+                self.await_held(|| self.phases().iter().any(|it| it == phase));
+                // The agent logs a phase before it writes it to the DCS.
+                poll_for(DCS_WRITE, || None::<()>);
+            }
             Hold::Analysis => self.await_held(|| self.is_held(stage)),
             Hold::RoleLock => {
                 self.await_held(|| self.holds_on(primary, "exists (select from pg_locks where not granted)"))
@@ -435,6 +440,11 @@ impl Life {
     fn conclude(&mut self) {
         self.finish_runs();
         if self.scene.asked.iter().any(|op| op.is_recovery()) {
+            self.until("the members are back", || {
+                let list = self.ctl("list");
+                let is_listed = |host| list.contains(&format!("| {} ", self.name(host)));
+                if self.serving().into_iter().all(is_listed) { Ok(()) } else { Err(list) }
+            });
             self.start(Op::ResumePitr, 0, Expected::Either);
             self.finish_runs();
             let run = self.scene.runs.last().expect("it has just ended");
