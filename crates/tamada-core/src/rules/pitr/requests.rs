@@ -3,7 +3,9 @@
 
 use std::fmt;
 
-use tamada_model::{Action, Cluster, MemberName, NoWayBack, Pitr, PitrPhase, PitrRequest, PitrStart, Settings};
+use tamada_model::{
+    Action, Cluster, DataState, MemberName, NoWayBack, Pitr, PitrPhase, PitrRequest, PitrStart, Settings,
+};
 
 /// Why a request is refused. Nothing has been changed.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -15,6 +17,8 @@ pub enum PitrRefusal {
     UnknownMember(MemberName),
     NoFailover(MemberName),
     Leaving(MemberName),
+    /// The restore would overwrite data that the agent otherwise keeps, and use the programs of its version.
+    MissedUpgrade(MemberName),
     Unsupported(MemberName),
     NoBackupSection(MemberName),
     /// The current recovery is in a phase that does not allow the request.
@@ -44,6 +48,11 @@ impl fmt::Display for PitrRefusal {
                 write!(f, "{member} is tagged nofailover and may not become the primary; choose another member")
             }
             Self::Leaving(member) => write!(f, "{member} is being removed from the cluster; choose another member"),
+            Self::MissedUpgrade(member) => write!(
+                f,
+                "{member} {}; choose another member, or first move its data directory away",
+                DataState::MissedUpgrade.describe()
+            ),
             Self::Unsupported(member) => write!(
                 f,
                 "{member} cannot take part: it runs Patroni, or an older Tamada without a backup section; upgrade and \
@@ -104,6 +113,9 @@ fn start(request: &PitrStart, cluster: &Cluster, settings: &Settings) -> Result<
     }
     if cluster.is_leaving(&request.member) && cluster.members.len() > 1 {
         return Err(PitrRefusal::Leaving(request.member.clone()));
+    }
+    if cluster.data_state(&request.member) == DataState::MissedUpgrade {
+        return Err(PitrRefusal::MissedUpgrade(request.member.clone()));
     }
     if let Some((name, member)) = cluster.members.iter().find(|(_, member)| !member.supports_pitr) {
         let refusal = if member.agent.is_some() { PitrRefusal::NoBackupSection } else { PitrRefusal::Unsupported };
@@ -184,6 +196,7 @@ mod tests {
             ("initialize: in progress", PitrRefusal::NotInitialized),
             ("member b: gone", PitrRefusal::UnknownMember("b".into())),
             ("member b: standby nofailover", PitrRefusal::NoFailover("b".into())),
+            ("member b: stopped, data missed upgrade", PitrRefusal::MissedUpgrade("b".into())),
             ("member c: standby", PitrRefusal::Unsupported("c".into())),
             ("pitr: a restoring", PitrRefusal::WrongPhase(PitrPhase::Restoring)),
         ] {
