@@ -218,10 +218,12 @@ pub fn check_database(named: &NamedCluster, target: &Target) -> Result<(), Failu
     Err(target.refusal(cause, hint))
 }
 
-/// The live members that stay.
+/// The live members that stay, and have the cluster's data.
 fn others<'c>(cluster: &'c Cluster, target: &'c Target) -> impl Iterator<Item = (&'c MemberName, &'c Member)> {
     let members = cluster.members.iter().map(|(name, member)| (name, member.as_ref()));
-    members.filter(move |(name, _)| **name != target.name && cluster.removal(name).is_none())
+    members.filter(move |(name, _)| {
+        **name != target.name && cluster.removal(name).is_none() && cluster.data_state(name).can_be_promoted()
+    })
 }
 
 fn is_on(named: &NamedCluster, setting: &str) -> bool {
@@ -307,6 +309,7 @@ pub fn departure_timeout(named: &NamedCluster) -> Duration {
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, json};
+    use tamada_model::DataState;
     use tamada_wire::fixture;
 
     use super::*;
@@ -401,6 +404,17 @@ mod tests {
         let target = find(&named, &[], "d").unwrap();
         let status = |address: &str| StoreStatus { invited: vec![address.to_owned()], ..StoreStatus::default() };
         assert_eq!(["h5:1", "h6:1"].map(|at| check_not_rejoining(&named, &status(at), &target).is_ok()), [false, true]);
+    }
+
+    #[test]
+    fn a_member_without_the_clusters_data_does_not_count_as_a_remaining_database() {
+        let is_accepted = |data| {
+            let mut named = cluster(json!({}));
+            std::sync::Arc::make_mut(named.cluster.members.get_mut(&MemberName::new("b")).unwrap()).data = Some(data);
+            check_database(&named, &find(&named, &[], "a").unwrap()).is_ok()
+        };
+        let states = [DataState::Current, DataState::MissedUpgrade, DataState::Absent];
+        assert_eq!(states.map(is_accepted), [true, false, false]);
     }
 
     #[test]
