@@ -140,6 +140,10 @@ async fn abort(ctx: &mut Context, args: &Args, named: &NamedCluster, pitr: &Pitr
     let candidate = match (abort_obstacle(&named.cluster), args.text(MEMBER).map(MemberName::new)) {
         (None, _) => None,
         (Some(obstacle), Some(name)) if obstacle.yields_to_failover(&name) => {
+            if named.mode().pause {
+                let refusal = Failure::Command(format!("The cluster is paused, so no agent would start {name}"));
+                return Err(refusal.with_hints(["resume the cluster first".to_owned()]));
+            }
             question = format!("Abort the recovery and promote {name}, without the commits that it may lack?");
             Some(name)
         }
