@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_dcs::{Dcs, DcsError, UpdateError, claim};
-use tamada_model::{Action, Claim, Cluster, LeavingNode, Ongoing, Operation};
+use tamada_model::{Action, Blocker, Claim, Cluster, LeavingNode, Ongoing, Operation};
 use tokio::task::AbortHandle;
 
 use crate::clock;
@@ -35,20 +35,42 @@ impl Held {
     /// Called with each read of the cluster, and so before each step. A command that was suspended, or cut off from the
     /// DCS, takes its lapsed claim again, or stops.
     pub async fn confirm(&self, read_from: &Arc<dyn Dcs>, cluster: &Cluster) -> Result<(), Failure> {
-        let blocker = match cluster.claim() {
-            // Another Citus group has a claim of its own.
-            _ if !Arc::ptr_eq(read_from, &self.dcs) => return Ok(()),
-            Some(held) if held.id == self.claim.id => return Ok(()),
-            Some(_) => cluster.explain(Ongoing::Claimed),
-            None => match claim::take(&*self.dcs, &self.claim, self.action, |_| false, REQUEST_TIMEOUT).await {
-                Err(UpdateError::Declined(blocker)) => blocker,
-                // After a failed write, the next read tries again.
-                Ok(()) | Err(_) => return Ok(()),
-            },
-        };
-        Err(Failure::Command(format!("This command has lost its claim, and {}", blocker.cause))
-            .with_hints([blocker.remedy]))
+        // Another Citus group has a claim of its own.
+        if !Arc::ptr_eq(read_from, &self.dcs) || still_holds(cluster, &self.claim, self.action)? {
+            return Ok(());
+        }
+        self.write(None).await.map_err(|error| match error {
+            UpdateError::Declined(blocker) => lost(blocker),
+            other => Failure::Command(format!("This command has lost its claim, and cannot take it again: {other}")),
+        })
     }
+
+    /// Takes the claim, also from a `dead` holder, and outlasts an election in the DCS.
+    async fn write(&self, dead: Option<&Claim>) -> Result<(), UpdateError<Blocker>> {
+        let take =
+            || claim::take(&*self.dcs, &self.claim, self.action, move |held| Some(held) == dead, REQUEST_TIMEOUT);
+        let attempt = async || match take().await {
+            Ok(()) => Ok(Poll::Done(())),
+            Err(error @ (UpdateError::Declined(_) | UpdateError::WriteFailed(DcsError::Refused(_)))) => Err(error),
+            Err(error) => Ok(Poll::Waiting(error)),
+        };
+        Follower::new(DCS_TIMEOUT).until_reported(attempt).await
+    }
+}
+
+/// False if the claim has lapsed. The table is asked again, because a rollback and older agents begin without the claim.
+fn still_holds(cluster: &Cluster, own: &Claim, action: Action) -> Result<bool, Failure> {
+    match (cluster.claim(), cluster.operation_blocker(action)) {
+        (Some(held), _) if held.id != own.id => Err(lost(cluster.explain(Ongoing::Claimed))),
+        (_, Some(Blocker { cause, remedy, .. })) => {
+            Err(Failure::Command(format!("This command cannot go on, because {cause}")).with_hints([remedy]))
+        }
+        (held, None) => Ok(held.is_some()),
+    }
+}
+
+fn lost(blocker: Blocker) -> Failure {
+    Failure::Command(format!("This command has lost its claim, and {}", blocker.cause)).with_hints([blocker.remedy])
 }
 
 /// Refuses before a prompt what [`take`] would refuse after it without a wait.
@@ -82,22 +104,20 @@ pub async fn take(
     // Ends when the claim is dropped.
     let renewals = tokio::spawn(keep_renewing(dcs.clone(), own.clone())).abort_handle();
     // Ctrl-C during the write must release the claim too.
-    ctx.claim = Some(Held { dcs: dcs.clone(), claim: own.clone(), action, renewals, is_needed });
-    let attempt = async || match claim::take(&*dcs, &own, action, |held| Some(held) == dead.as_ref(), REQUEST_TIMEOUT)
-        .await
-    {
-        Ok(()) => Ok(Poll::Done(None)),
+    let written = ctx.claim.insert(Held { dcs, claim: own, action, renewals, is_needed }).write(dead.as_ref()).await;
+    match written {
+        Ok(()) => Ok(()),
         Err(UpdateError::Declined(blocker)) => Err(Failure::blocked(blocker)),
-        Err(UpdateError::WriteFailed(DcsError::Refused(reason))) => Ok(Poll::Done(Some(reason))),
-        Err(error) => Ok(Poll::Waiting(Failure::Command(format!("Nothing was changed: taking the claim: {error}")))),
-    };
-    // A rolling restart has always worked with credentials that may only read the DCS.
-    if let Some(reason) = Follower::new(DCS_TIMEOUT).until_reported(attempt).await? {
-        ctx.claim = None;
-        let warning = format!("Warning: other commands are not kept out, because the DCS refuses the claim: {reason}");
-        ctx.console.print_error(&warning);
+        // A rolling restart has always worked with credentials that may only read the DCS.
+        Err(UpdateError::WriteFailed(DcsError::Refused(reason))) => {
+            ctx.claim = None;
+            let warning =
+                format!("Warning: other commands are not kept out, because the DCS refuses the claim: {reason}");
+            ctx.console.print_error(&warning);
+            Ok(())
+        }
+        Err(error) => Err(Failure::Command(format!("Nothing was changed: taking the claim: {error}"))),
     }
-    Ok(())
 }
 
 /// Before a request for which the agent takes the claim. An agent of an older release would neither heed a claim nor
@@ -172,4 +192,29 @@ fn operator(ctx: &Context) -> String {
     let user = ctx.env.get("SUDO_USER").map_or_else(tamada_pg_client::os_user_name, str::to_owned);
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     format!("{user} on {} (pid {})", host.trim(), std::process::id())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+    use tamada_wire::fixture;
+
+    use super::*;
+
+    #[test]
+    fn a_holder_goes_on_only_with_its_claim_and_while_the_table_permits() {
+        let own = claim::new("member remove c", "alice");
+        let key = |id: &str| {
+            let at = "2030-01-31T12:00:00Z";
+            ("claim", json!({"held": {"id": id, "command": "pitr", "by": "bob", "renewed_at": at, "ttl_ms": 1000}}))
+        };
+        let upgrade = json!({"id": 1, "from": "15", "to": "18", "phase": "checking",
+            "since": "2030-01-31 12:00:00+00:00", "leader": "a", "members": {}, "old_system_id": "7000000000000000001"});
+        let standing =
+            |keys: &[(&str, Value)]| format!("{:?}", still_holds(&fixture::cluster(keys), &own, Action::RemoveMember));
+        assert_eq!(standing(&[key(&own.id)]), "Ok(true)");
+        assert_eq!(standing(&[]), "Ok(false)");
+        assert!(standing(&[key("other")]).contains("has lost its claim, and `pitr` is in progress, begun by bob"));
+        assert!(standing(&[key(&own.id), ("upgrade", upgrade)]).contains("because a major upgrade is in progress"));
+    }
 }

@@ -111,7 +111,7 @@ async fn perform(ctx: &mut Context, named: &mut NamedCluster, target: &Target) -
     if !target.is_database {
         // Without its node, only the record tells a second run that the witness existed.
         record(ctx, named, target).await?;
-        return remove_node(ctx, target).await;
+        return remove_node(ctx, named, target).await;
     }
     let (name, timeout) = (&target.name, plan::departure_timeout(named));
     switch_over(ctx, named, name).await?;
@@ -126,7 +126,7 @@ async fn perform(ctx: &mut Context, named: &mut NamedCluster, target: &Target) -
     wait(ctx, named, timeout, old_key).await?;
     // The record stops the agent and its voter, whose vote the change of the voters may need.
     claim::keep_for_agents(ctx, true);
-    remove_node(ctx, target).await?;
+    remove_node(ctx, named, target).await?;
     record(ctx, named, target).await?;
     claim::keep_for_agents(ctx, false);
     wait(ctx, named, timeout, |now| plan::remainder(now, name)).await
@@ -232,7 +232,7 @@ async fn settled_nodes(ctx: &mut Context, named: &NamedCluster, before: &[Node])
 }
 
 /// A Raft leader that removes itself may not respond, so the membership shows whether the change was made.
-async fn remove_node(ctx: &mut Context, target: &Target) -> Result<(), Failure> {
+async fn remove_node(ctx: &mut Context, named: &NamedCluster, target: &Target) -> Result<(), Failure> {
     let Some(Node { address, .. }) = &target.node else { return Ok(()) };
     progress(ctx, format_args!("Removing {address} from the embedded store"));
     let (deadline, mut last) = (Deadline::after(CHANGE_TIMEOUT), None);
@@ -245,6 +245,8 @@ async fn remove_node(ctx: &mut Context, target: &Target) -> Result<(), Failure> 
             let reason = last.as_ref().map(|error| format!(": {error}")).unwrap_or_default();
             return Err(Failure::Command(format!("{address} is still a node of the embedded store{reason}")));
         }
+        // This step cannot be undone, and a blocked terminal may have held the command until its claim lapsed.
+        plan::check_database(&ctx.read_again(named).await?, target)?;
         let client = statuses.client().ok_or_else(|| store::failure(&statuses))?;
         last = client.change(MemberChange::Remove { address: address.clone() }, deadline.left()).await.err();
         // Only the next poll shows the result, so that one ends the wait at the deadline.
