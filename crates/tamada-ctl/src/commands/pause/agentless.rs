@@ -20,7 +20,7 @@ type Address = (String, u16);
 pub enum Answer {
     Primary,
     Standby,
-    /// The server runs, and admits none of this host's logins.
+    /// The server runs, and admits none of this host's logins. A primary in crash recovery admits none yet.
     Refused(String),
     Silent,
 }
@@ -70,7 +70,11 @@ async fn answer(address: &Address, logins: &[(Name, Credentials)]) -> Answer {
         match is_read_only(address, login, *name == Name::Replication).await {
             Ok(true) => return Answer::Standby,
             Ok(false) => return Answer::Primary,
-            Err(error @ (ClientError::ConnectionFailed { .. } | ClientError::Refused { .. })) => {
+            Err(
+                error @ (ClientError::ConnectionFailed { .. }
+                | ClientError::Refused { .. }
+                | ClientError::Rejecting { .. }),
+            ) => {
                 answer = Answer::Refused(error.to_string());
             }
             Err(_) => break,
@@ -99,10 +103,32 @@ async fn is_read_only((host, port): &Address, login: &Credentials, replication: 
 
 #[cfg(test)]
 mod tests {
+    use std::io::{Read, Write};
+    use std::net::TcpListener;
+
     use serde_json::json;
     use tamada_wire::fixture;
 
     use super::*;
+
+    #[tokio::test]
+    async fn a_server_that_is_starting_is_not_taken_for_a_silent_host() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = ("127.0.0.1".to_owned(), listener.local_addr().unwrap().port());
+        std::thread::spawn(move || {
+            let fields = b"SFATAL\0C57P03\0Mthe database system is starting up\0\0";
+            let error = [&b"E"[..], &u32::try_from(fields.len() + 4).unwrap().to_be_bytes(), fields].concat();
+            for mut client in listener.incoming().flatten() {
+                // A request for encryption has 8 bytes, and the startup message is longer.
+                while let Ok(length @ 1..) = client.read(&mut [0; 1024]) {
+                    let _ = client.write_all(if length == 8 { b"N".as_slice() } else { error.as_slice() });
+                }
+            }
+        });
+        let login = Credentials { username: Some("postgres".to_owned()), ..Credentials::default() };
+        let answer = answer(&address, &[(Name::Superuser, login)]).await;
+        assert!(matches!(&answer, Answer::Refused(why) if why.contains("starting up")), "{answer:?}");
+    }
 
     #[test]
     fn only_servers_without_a_responding_agent_are_asked() {
