@@ -174,11 +174,11 @@ async fn change(
         ROLLBACK => format!("Return to version {from}, and discard every commit since the upgrade?"),
         _ => format!("Remove the data of version {from}, and stay on version {to} for good?"),
     };
+    // A repair loses no commit, and may be the only way.
+    follow::show_start_failure(ctx, &named.cluster, upgrade).await;
     if let Some(obstacle) = named.cluster.rollback_obstacle().filter(|_| action == ROLLBACK && is_unfinished) {
         return Err(Failure::Command(format!("{obstacle}; {}", obstacle.remedy())));
     }
-    // A repair loses no commit, and may be the only way.
-    follow::show_start_failure(ctx, &named.cluster, upgrade).await;
     // While the agents work, the phase may change before the request arrives.
     let is_open = action == FINALIZE || action == ROLLBACK;
     if upgrade.phase.is_active() || upgrade.phase == UpgradePhase::Completed && is_open || ends_rollback {
