@@ -17,7 +17,8 @@ use crate::storage::{self, tree};
 use crate::tools::{self, Tool};
 use crate::{PgError, setup};
 
-const PROGRAMS: [&str; 6] = ["pg_upgrade", "pg_resetwal", "pg_dump", "pg_dumpall", "pg_restore", "psql"];
+/// `pg_upgrade` runs the others.
+const PROGRAMS: [&str; 7] = ["pg_upgrade", "pg_resetwal", "pg_dump", "pg_dumpall", "pg_restore", "psql", "vacuumdb"];
 const EMPTY_CLUSTER_BYTES: u64 = 32 << 20;
 const SLOTS: &str = "SELECT slot_name FROM pg_replication_slots s WHERE slot_type = 'logical' AND NOT temporary";
 const ARCHIVE_BACKLOG: &str = "SELECT count(*) FROM pg_ls_archive_statusdir() WHERE name LIKE '%.ready' \
