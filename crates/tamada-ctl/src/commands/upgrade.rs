@@ -142,7 +142,10 @@ fn with(request: &Value, flag: &str) -> Value {
 
 /// The leader may have changed during a check or a prompt.
 async fn post(ctx: &mut Context, named: &NamedCluster, request: &Value) -> Result<Upgrade, Failure> {
-    claim::require_free(ctx, named, Action::Upgrade).await?;
+    let is_start = request["action"] == "start";
+    if is_start {
+        claim::require_free(ctx, named, Action::Upgrade).await?;
+    }
     let NamedCluster { cluster, scope, .. } = &ctx.read_again(named).await?;
     let Some((name, leader)) = cluster.leader_name().zip(cluster.leader_member()) else {
         let cause = cluster.blocker(Action::Upgrade).map(|blocker| blocker.to_string());
@@ -150,7 +153,7 @@ async fn post(ctx: &mut Context, named: &NamedCluster, request: &Value) -> Resul
         return Err(Failure::Command(format!("Cluster {scope} has no leader")).with_hints([hint]));
     };
     let (upgrade, _) = ENDPOINT.post(ctx, name, leader, request).await?;
-    if request["dry_run"] != true {
+    if is_start && request["dry_run"] != true {
         claim::sign(ctx, named, Operation::Upgrade(Box::new(upgrade.clone()))).await?;
     }
     Ok(upgrade)
