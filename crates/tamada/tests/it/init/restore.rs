@@ -56,7 +56,8 @@ fn a_drill_leaves_the_backups_alone_even_with_the_wrong_command() {
         install(&mut hosts, 0, "main/db1");
         wait("the first backup", || hosts.cluster.log(0).contains("finished the full backup").then_some(()));
         hosts.succeeds(0, "tamadactl edit-config --force -p work_mem=7MB -s slots.consumer.type=physical");
-        sql(&hosts, 0, "create table t as select 1 as n");
+        // pgBackRest records the end of a backup in whole seconds.
+        sql(&hosts, 0, "create table t as select 1 as n from pg_sleep(1)");
         sql(&hosts, 0, "create subscription s connection 'host=10.0.0.1' publication p with (connect = false)");
         sql(&hosts, 0, "alter subscription s enable");
         let target = sql(&hosts, 0, "select now()");

@@ -52,7 +52,8 @@ fn a_cluster_with_fast_failover_is_backed_up_recovered_and_upgraded() {
         hosts.succeeds(0, "mkdir repo && tamadactl backups setup --force --repo $PWD/repo");
         let primary = leader(&hosts, 0, 2);
         sql(&hosts, primary, "select pg_logical_emit_message(true, 'several segments', repeat('x', 10000000))");
-        sql(&hosts, primary, "insert into t values (1001)");
+        // pgBackRest records the end of a backup in whole seconds.
+        sql(&hosts, primary, "insert into t select 1001 from pg_sleep(1)");
         let time = sql(&hosts, primary, "select now()");
         sql(&hosts, primary, "delete from t");
         hosts.succeeds(0, "tamadactl backups verify");
@@ -94,7 +95,7 @@ fn a_time_before_the_upgrade_is_restored_by_hand_and_after_a_rollback_by_pitr() 
         hosts.succeeds(0, "mkdir repo && tamadactl backups setup --force --repo $PWD/repo && tamadactl backups verify");
         let label = hosts.succeeds(0, "readlink repo/backup/main/latest").trim().to_owned();
         let primary = leader(&hosts, 0, 2);
-        let time = sql(&hosts, primary, "select now()");
+        let time = sql(&hosts, primary, "select clock_timestamp() from pg_sleep(1)");
         sql(&hosts, primary, "delete from t where n > 10");
         let pitr = format!("tamadactl pitr main --target-time '{time}'");
 
