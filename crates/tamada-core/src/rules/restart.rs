@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tamada_model::{Job, PgVersion, RestartConditions};
+use tamada_model::{Action, Job, PgVersion, RestartConditions};
 
 use crate::rules::fast_failover;
 use crate::rules::schedule::{Due, due, format_timestamp};
@@ -79,6 +79,9 @@ fn planned(view: &View<'_>) -> Planned {
         Due::Stale(note) => Planned::Cancel(vec![note]),
         Due::Now(_) if fast_failover::standby::may_have_to_vote(view) => {
             Planned::Later(Note::info("Postponing the scheduled restart: the leader's host does not answer"))
+        }
+        Due::Now(note) if let Some(blocker) = view.cluster().and_then(|cluster| cluster.blocker(Action::Restart)) => {
+            Planned::Cancel(vec![note, Note::warning(format!("Cancelling scheduled restart: {}", blocker.cause))])
         }
         Due::Now(note) => match conditions_hold(view, &plan.conditions) {
             Ok(()) => Planned::Restart(timeout(view, &plan.conditions), note),
