@@ -63,13 +63,17 @@ impl Claims {
 impl Claim {
     pub const TTL: Duration = Duration::from_secs(30);
     pub const RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
+    /// For how many times its `ttl` an unfinished removal waits for the leader, which may have to be elected first.
+    pub const LEADER_WATCHES: u32 = 3;
 
     /// For how long the claim must go without a renewal before this command may replace it. `None` if its holder seems
     /// to run. The wall clock only spares that wait, so a wrong one delays a command, and never lets two run.
     pub fn silence_to_replace(&self, command: &str, now: Wall) -> Option<Duration> {
+        // The agents get the first turn, because they complete a removal, and another command would only drop it.
+        let watches = if self.leaving.is_some() { Self::LEADER_WATCHES + 1 } else { 1 };
         match self.command == command {
             true => Some(self.ttl / 5),
-            false => (now.seconds_from(self.renewed_at).abs() > self.ttl.as_secs_f64()).then_some(self.ttl),
+            false => (now.seconds_from(self.renewed_at).abs() > self.ttl.as_secs_f64()).then_some(self.ttl * watches),
         }
     }
 }
@@ -88,5 +92,23 @@ impl Cluster {
     pub fn upgrade_initiator(&self) -> Option<&str> {
         let initiator = self.claims.as_ref()?.value.upgrade.as_ref()?;
         (initiator.id == self.upgrade.as_ref()?.value.plan.id).then_some(&initiator.by)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn another_command_leaves_an_unfinished_removal_to_the_agents() {
+        let silence = |leaving, command| {
+            let (id, by, renewed_at) = (String::new(), String::new(), Wall::from_micros(0));
+            let claim = Claim { id, command: "member remove c".into(), by, renewed_at, ttl: Claim::TTL, leaving };
+            claim.silence_to_replace(command, Wall::from_micros(31_000_000)).map(|silence| silence.as_secs())
+        };
+        let node = || Some(LeavingNode { member: "c".into(), address: "c:2380".into(), id: 3 });
+        assert_eq!(silence(None, "upgrade"), Some(30));
+        assert_eq!(silence(node(), "upgrade"), Some(120));
+        assert_eq!(silence(node(), "member remove c"), Some(6));
     }
 }

@@ -15,9 +15,6 @@ use tamada_wire::rest::ClusterMode;
 use crate::Context;
 use crate::service::{Input, Next, Round, Service};
 
-/// For how many times its `ttl` an unfinished removal waits for the leader, which may have to be elected first.
-const LEADER_WATCHES: u32 = 3;
-
 /// What an agent does about a removal whose node has left the embedded store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Verdict {
@@ -72,7 +69,7 @@ impl Watcher {
     async fn watch(&self, Input { report, layers, .. }: &Input) -> Result<Next, String> {
         let (dcs, timeout) = (&*self.dcs, layers.checked.settings.retry_timeout);
         let Some(held) = claim::held(dcs, timeout).await.map_err(text)? else { return Ok(Next::OnNews) };
-        for watch in 1..=LEADER_WATCHES {
+        for watch in 1..=Claim::LEADER_WATCHES {
             if !claim::stays_silent(dcs, &held, held.ttl, timeout).await.map_err(text)? {
                 return Ok(Next::Within(Duration::ZERO));
             }
@@ -85,7 +82,7 @@ impl Watcher {
             let outcome = match self.complete_removal(&held, node, &report.name, timeout).await? {
                 Verdict::Closed => break,
                 Verdict::AwaitResume => return Ok(Next::OnNews),
-                Verdict::AwaitLeader if watch < LEADER_WATCHES => continue,
+                Verdict::AwaitLeader if watch < Claim::LEADER_WATCHES => continue,
                 Verdict::AwaitLeader | Verdict::Keep => {
                     "it stays a member without a vote; repeat tamadactl member remove"
                 }
