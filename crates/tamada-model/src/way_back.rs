@@ -47,7 +47,10 @@ impl Cluster {
         if pitr.phase == PitrPhase::Promoting {
             return Some(NoWayBack::BeingPromoted(pitr.member.clone()));
         }
-        self.electable(settings, &pitr.overwritten).err().filter(|_| !pitr.overwritten.is_empty())
+        if pitr.overwritten.is_empty() {
+            return None;
+        }
+        self.electable(settings, &pitr.overwritten).err()
     }
 
     /// Why the reserve of the latest upgrade could not take over. It takes the lock without a race.
@@ -188,7 +191,7 @@ fn veto(member: &Member) -> Option<Obstacle> {
 
 /// The key of an agent that has exited lasts for up to one `ttl`.
 fn has_left(member: &Member) -> bool {
-    member.agent.is_some_and(|agent| agent.process == 0)
+    member.agent.is_some_and(|agent| agent == agent.exited())
 }
 
 impl NoWayBack {
