@@ -9,11 +9,13 @@ use std::collections::VecDeque;
 use std::fmt::Display;
 use std::io::{self, IsTerminal, Write};
 
+use serde_json::Value;
 use tamada_model::citus::with_group_option;
 use tamada_model::printable;
 
 use crate::failure::Failure;
 use crate::password::HiddenInput;
+use crate::report::Report;
 
 pub struct Console {
     out: Box<dyn Write>,
@@ -26,6 +28,7 @@ pub struct Console {
     pub group: Option<i64>,
     /// Standard output has the user's own data, which must stay as it is.
     pub prints_data: bool,
+    pub(crate) report: Report,
 }
 
 /// Where the answers to prompts come from.
@@ -53,6 +56,7 @@ impl Console {
             broken: false,
             group: None,
             prints_data: false,
+            report: Report::default(),
         }
     }
 
@@ -67,11 +71,12 @@ impl Console {
             broken: false,
             group: None,
             prints_data: false,
+            report: Report::default(),
         }
     }
 
     pub fn is_terminal(&self) -> bool {
-        self.terminal
+        self.terminal && !self.report.is_json
     }
 
     pub fn is_broken(&self) -> bool {
@@ -79,6 +84,32 @@ impl Console {
     }
 
     pub fn print(&mut self, line: impl Display) {
+        if self.report.is_json { self.print_error(&line.to_string()) } else { self.print_table(line) }
+    }
+
+    /// What a reading command has found: the text, or these fields of the JSON object.
+    pub(crate) fn print_result<const N: usize>(&mut self, text: impl Display, fields: [(&str, Value); N]) {
+        fields.into_iter().for_each(|(name, value)| self.report.set(name, value));
+        if !self.report.is_json {
+            self.print(text);
+        }
+    }
+
+    /// Prints a failure after which the released exit code is 0.
+    pub(crate) fn print_failure(&mut self, line: impl Display) {
+        self.report.fail_if_strict(line.to_string());
+        self.print(line);
+    }
+
+    pub(crate) fn print_report(&mut self, verdict: &Result<(), Failure>) {
+        if self.report.is_json {
+            let object = tamada_wire::json::spaced(&self.report.object(verdict));
+            self.broken |= writeln!(self.out, "{}", printable(&object)).is_err();
+        }
+    }
+
+    /// Like `print`, but the text is not among the messages of the JSON object.
+    pub(crate) fn print_table(&mut self, line: impl Display) {
         let line = format!("{line}\n");
         let line = with_group_option(&line, self.group.filter(|_| !self.prints_data));
         if self.prints_data && !self.terminal { self.write(&line) } else { self.write(&printable(&line)) }
@@ -86,8 +117,10 @@ impl Console {
 
     pub fn print_error(&mut self, line: &str) {
         self.flush();
+        let line = with_group_option(line, self.group);
+        self.report.add_message(&line);
         // If standard error is closed, there is nowhere to report that.
-        let _ = writeln!(self.err, "{}", printable(&with_group_option(line, self.group)));
+        let _ = writeln!(self.err, "{}", printable(&line));
     }
 
     /// A log line: `2026-11-23 09:00:00,123 - WARNING - message`.
@@ -104,7 +137,7 @@ impl Console {
     /// Replaces the current line of a terminal; an empty text clears it. Wrapping is off meanwhile, because only one
     /// row is replaced.
     pub fn show_progress(&mut self, text: &str) {
-        if self.terminal {
+        if self.is_terminal() {
             self.write(&format!("\r\x1b[K\x1b[?7l{}\x1b[?7h", printable(text)));
             self.flush();
         }
@@ -115,7 +148,10 @@ impl Console {
     }
 
     fn write(&mut self, text: &str) {
-        self.broken |= self.out.write_all(text.as_bytes()).is_err();
+        match self.report.is_json {
+            true => drop(self.err.write_all(text.as_bytes())),
+            false => self.broken |= self.out.write_all(text.as_bytes()).is_err(),
+        }
     }
 
     /// Prompts until the answer is not empty.

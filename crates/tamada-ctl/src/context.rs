@@ -19,6 +19,7 @@ use tamada_diagnose::store::NodeStatuses;
 use tamada_model::{Cluster, DcsConfig, KubernetesConfig, Member, MemberName, RaftConfig, shell_word};
 use tamada_net::clock::Deadline;
 use tamada_raft::transport::Security;
+use tamada_wire::rest::MemberStatus;
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 use tokio::time::sleep;
@@ -28,6 +29,7 @@ use crate::console::Console;
 use crate::env::Env;
 use crate::failure::{Failure, OTHER_HOST_HINT};
 use crate::members::NamedCluster;
+use crate::report::{asks_for_change, may_have_acted};
 use crate::setup::Setup;
 use crate::store;
 
@@ -35,6 +37,7 @@ pub use tamada_api::client::member::Request;
 
 /// An ordinary restart takes less than this.
 const SLOW_RESPONSE: Duration = Duration::from_secs(15);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 const DCS_WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 /// After this time the operator is warned that the DCS is unreachable.
 const DCS_FIRST_READ_TIMEOUT: Duration = Duration::from_secs(2);
@@ -82,6 +85,15 @@ impl Context {
             client: None,
             dcs_clients: BTreeMap::new(),
         }
+    }
+
+    pub fn is_strict(&self) -> bool {
+        self.console.report.is_strict
+    }
+
+    /// See [`crate::report::Report::fail_if_strict`].
+    pub fn fail_if_strict(&mut self, cause: impl Into<String>) {
+        self.console.report.fail_if_strict(cause);
     }
 
     /// Runs an editor or pager on the terminal, with `input` on its standard input. The configuration variables are
@@ -222,6 +234,7 @@ impl Context {
 
     /// A misspelt name, Kubernetes namespace or label reads as an empty cluster, which is not an error for patronictl.
     pub fn check_cluster_name(&mut self, scope: &str, cluster: &Cluster) {
+        self.console.report.unknown_cluster = is_unknown(cluster).then(|| scope.to_owned());
         if let Some(own) = self.setup.scope().filter(|own| is_unknown(cluster) && own != scope) {
             self.unknown_cluster_hint =
                 Some(format!("Hint: the DCS has no cluster '{scope}'; the configured one is '{own}'"));
@@ -329,7 +342,7 @@ impl Context {
     {
         let dcs = self.dcs(&named.scope, named.group)?;
         await_logins().await;
-        let result = write(&*dcs, DCS_WRITE_TIMEOUT).await;
+        let result = self.console.report.during(write(&*dcs, DCS_WRITE_TIMEOUT), may_be_written).await;
         if let WriteResult::Failed(error) = &result {
             self.setup.record_failure(error);
         }
@@ -347,8 +360,17 @@ impl Context {
         let NamedCluster { scope, group, .. } = self.read_again(named).await.map_err(UpdateError::Declined)?;
         let dcs = self.dcs(&scope, group).map_err(UpdateError::Declined)?;
         let (ctx, change) = (&*self, &change);
-        let change = |cluster| change(ctx, NamedCluster { scope: scope.clone(), group, cluster });
+        let (changed, scope) = (&ctx.console.report.changed, &scope);
+        let before = changed.get();
+        let change = |cluster| async move {
+            let planned = change(ctx, NamedCluster { scope: scope.clone(), group, cluster }).await;
+            changed.set(before || matches!(planned, Ok(Change::Write(..))));
+            planned
+        };
         let result = tamada_dcs::update(&*dcs, key, Deadline::after(DCS_TIMEOUT), change).await;
+        if !matches!(result, Ok(_) | Err(UpdateError::Indeterminate(_))) {
+            changed.set(before);
+        }
         if let Err(UpdateError::ReadFailed(error) | UpdateError::WriteFailed(error)) = &result {
             self.setup.record_failure(error);
         }
@@ -356,15 +378,23 @@ impl Context {
     }
 
     pub async fn delete_member_key(&mut self, named: &NamedCluster, name: &MemberName) -> Result<WriteResult, Failure> {
-        Ok(self.setup.open_as(&named.scope, named.group, name)?.delete_member(DCS_WRITE_TIMEOUT).await)
+        let dcs = self.setup.open_as(&named.scope, named.group, name)?;
+        Ok(self.console.report.during(dcs.delete_member(DCS_WRITE_TIMEOUT), may_be_written).await)
     }
 
     /// Sends a request to the member's REST API.
     pub async fn call(&self, member: &Member, request: Request<'_>) -> Result<Response, CallError> {
-        self.ready_client()?.call_member(member, request).await
+        let is_change = asks_for_change(&request);
+        let response = self.ready_client()?.call_member(member, request);
+        if is_change { self.console.report.during(response, may_have_acted).await } else { response.await }
     }
 
-    /// Like `call`, for a request that may take minutes. Tells a waiting operator where to find the cause.
+    /// `None` if the member's agent does not respond.
+    pub async fn status_of(&self, member: &Member) -> Option<MemberStatus> {
+        self.client()?.status_of(member, STATUS_TIMEOUT).await
+    }
+
+    /// Like `call`, for a change that may take minutes. Tells a waiting operator where to find the cause.
     pub async fn call_slow(
         &mut self,
         scope: &str,
@@ -374,12 +404,15 @@ impl Context {
     ) -> Result<Response, CallError> {
         let client = self.ready_client()?.clone();
         let mut response = pin!(client.call_member(member, request));
-        if let Some(result) = Deadline::after(SLOW_RESPONSE).limit(&mut response).await {
+        let early = Deadline::after(SLOW_RESPONSE).limit(&mut response);
+        if let Some(result) =
+            self.console.report.during(early, |early| early.as_ref().is_some_and(may_have_acted)).await
+        {
             return result;
         }
         let why = format!("{} why {scope} {}", self.prog, shell_word(name.as_str()));
         self.console.print_error(&format!("Still waiting for {name}; see: {why}"));
-        response.await
+        self.console.report.during(response, may_have_acted).await
     }
 
     fn ready_client(&self) -> Result<&Client, CallError> {
@@ -404,6 +437,10 @@ async fn run_with_input(command: &mut Command, input: Option<&str>) -> io::Resul
         let _ = pipe.write_all(input.as_bytes()).await;
     }
     child.wait().await
+}
+
+fn may_be_written(result: &WriteResult) -> bool {
+    matches!(result, WriteResult::Done(_) | WriteResult::Indeterminate(_))
 }
 
 /// Turns every result other than success into the command's failure.

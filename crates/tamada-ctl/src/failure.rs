@@ -10,6 +10,8 @@ pub enum Failure {
     Usage(String),
     /// `Error: <message>`.
     Command(String),
+    /// The wanted state held before. That is a success with `--strict`, and otherwise like `Command`.
+    Already(String),
     /// The action failed, and standard output already says why.
     Reported,
     /// `doctor` has printed a critical finding.
@@ -30,7 +32,7 @@ impl Failure {
 
     /// Adds a `Hint:` line for each to an error message.
     pub fn with_hints(mut self, hints: impl IntoIterator<Item = String>) -> Self {
-        if let Failure::Command(message) = &mut self {
+        if let Failure::Command(message) | Failure::Already(message) = &mut self {
             message.extend(hints.into_iter().map(|hint| format!("\nHint: {hint}")));
         }
         self
@@ -39,7 +41,7 @@ impl Failure {
     pub fn exit_code(&self) -> u8 {
         match self {
             Failure::Usage(_) | Failure::Critical => 2,
-            Failure::Command(_) | Failure::Reported | Failure::Aborted => 1,
+            Failure::Command(_) | Failure::Already(_) | Failure::Reported | Failure::Aborted => 1,
         }
     }
 }

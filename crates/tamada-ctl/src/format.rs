@@ -5,7 +5,7 @@ use tamada_config::yaml;
 use tamada_model::document::scalar_text;
 use tamada_wire::json;
 
-use crate::cli::{Args, FORMAT};
+use crate::cli::{Args, FORMAT, REPORT};
 use crate::console::Console;
 use crate::table::{Align, Column, Table};
 
@@ -23,7 +23,7 @@ pub enum Format {
 impl Format {
     /// The value of `--format`, which the parser has validated.
     pub fn from_args(args: &Args) -> Self {
-        match args.text(FORMAT) {
+        match args.text(FORMAT).or(args.text(REPORT)) {
             Some("tsv") => Format::Tsv,
             Some("json") => Format::Json,
             Some("yaml" | "yml") => Format::Yaml,
@@ -73,7 +73,7 @@ const LAGS: &[&str] = &["Receive Lag", "Replay Lag"];
 
 impl Sheet {
     pub fn print(&self, console: &mut Console, format: Format) {
-        console.print(self.text(format));
+        console.print_table(self.text(format));
     }
 
     pub fn text(&self, format: Format) -> String {

@@ -18,6 +18,7 @@ mod log;
 mod members;
 mod outcome;
 mod password;
+mod report;
 mod roles;
 mod secrets;
 mod selection;
@@ -67,9 +68,10 @@ pub fn run(words: &[String], prog: &str, env: Env, mut console: Console) -> u8 {
 }
 
 async fn execute(words: &[String], prog: &str, env: Env, mut console: Console) -> u8 {
-    let Invocation { command, args } = match cli::parse(prog, words) {
+    let invocation = match cli::parse(prog, words) {
         Ok(invocation) => invocation,
         Err(error) if error.use_stderr() => {
+            console.report.is_json = cli::asks_for_report(prog, words);
             return finish(&mut console, Err(Failure::Usage(error.to_string().trim_end().to_owned())));
         }
         Err(help) => {
@@ -77,6 +79,9 @@ async fn execute(words: &[String], prog: &str, env: Env, mut console: Console) -
             return finish(&mut console, Ok(()));
         }
     };
+    console.report.is_json = invocation.prints_report();
+    let Invocation { command, args } = invocation;
+    console.report.is_strict = args.flag(cli::STRICT);
     let setup = match Setup::load(&args, &env) {
         Ok(setup) => setup,
         Err(failure) => return finish(&mut console, Err(failure)),
@@ -112,8 +117,13 @@ async fn interrupted(child_has_terminal: &ChildHasTerminal) {
 }
 
 fn finish(console: &mut Console, outcome: Result<(), Failure>) -> u8 {
+    let verdict = console.report.verdict(&outcome);
+    if let (Err(Failure::Already(state)), Ok(()), true) = (&outcome, &verdict, console.report.is_strict) {
+        console.print(state);
+    }
+    console.print_report(&verdict);
     console.flush();
-    match outcome {
+    match if console.report.is_strict { verdict } else { outcome } {
         Ok(()) => u8::from(console.is_broken()),
         Err(failure) => {
             show(&failure, console);
@@ -125,7 +135,7 @@ fn finish(console: &mut Console, outcome: Result<(), Failure>) -> u8 {
 fn show(failure: &Failure, console: &mut Console) {
     match failure {
         Failure::Usage(text) => console.print_error(text),
-        Failure::Command(message) => console.print_error(&format!("Error: {message}")),
+        Failure::Command(message) | Failure::Already(message) => console.print_error(&format!("Error: {message}")),
         Failure::Reported | Failure::Critical => {}
         Failure::Aborted => console.print_error("Aborted!"),
     }

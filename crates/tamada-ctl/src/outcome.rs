@@ -1,7 +1,7 @@
 //! Prints each member's response to an action, one line each.
 //!
-//! An error response is printed and leaves the exit code 0, as in patronictl. A member that does not respond makes it
-//! 1.
+//! An error response is printed and leaves the exit code 0 without `--strict`, as in patronictl. A member that does not
+//! respond makes it 1.
 
 use tamada_api::client::{CallError, Response};
 use tamada_model::MemberName;
@@ -36,6 +36,11 @@ pub fn is_indeterminate(response: &Response) -> bool {
     response.headers.get("tamada-outcome").is_some_and(|outcome| outcome == "unknown")
 }
 
+/// Whether `--pending` or `--pg-version` excludes the member from a restart. It keeps running, so that is no failure.
+pub fn is_skipped(response: &Response) -> bool {
+    response.text() == "restart conditions are not satisfied"
+}
+
 /// Prints the cause of a failure to standard error, so that standard output stays as patronictl has it.
 pub fn print_causes(console: &mut Console, response: &Response) {
     console.flush();
@@ -66,7 +71,7 @@ impl Outcomes {
     /// `Failed: reload for member a, status code=503, (body)`
     pub fn print_failure(&self, console: &mut Console, name: &MemberName, response: &Response) {
         let (action, status, body) = (self.action, response.status, response.text());
-        console.print(format_args!("Failed: {action} for member {name}, status code={status}, ({body})"));
+        console.print_failure(format_args!("Failed: {action} for member {name}, status code={status}, ({body})"));
         print_causes(console, response);
     }
 

@@ -66,7 +66,7 @@ pub async fn change_to(ctx: &mut Context, named: &NamedCluster, name: Name, entr
         let hint = if is_witness { "run this on a database host" } else { KEY_HINT };
         return Err(Failure::command("This host's configuration has no secrets.key").with_hints([hint.to_owned()]));
     }
-    let stored = store(ctx, named, name, entry, &keys).await?;
+    let Some(stored) = store(ctx, named, name, entry, &keys).await? else { return Ok(()) };
     let goes_on = "The change is stored, and the agents finish it by themselves";
     ctx.if_interrupted = Some(Failure::command(format!("Interrupted. {goes_on}")));
     let revision = Entry { stage: Stage::Complete, ..stored }.revision();
@@ -84,14 +84,14 @@ pub async fn change_to(ctx: &mut Context, named: &NamedCluster, name: Name, entr
     Ok(())
 }
 
-/// Returns the entry with the generation that it was given.
+/// Returns the entry with the generation that it has in the DCS, or `None` if there was none to remove.
 async fn store(
     ctx: &mut Context,
     named: &NamedCluster,
     name: Name,
     entry: Entry,
     keys: &Keys,
-) -> Result<Entry, Failure> {
+) -> Result<Option<Entry>, Failure> {
     let refusal = |cause: &str| Failure::Command(format!("Nothing was changed, because {cause}"));
     let hint = format!("{} doctor", ctx.prog);
     let waiting = |cause: &str| Poll::Waiting(refusal(cause).with_hints([hint.clone()]));
@@ -101,9 +101,15 @@ async fn store(
             Err(Obstacle::Lasting { cause, hint }) => Err(refusal(&cause).with_hints([hint.to_owned()])),
             Err(Obstacle::Passing(cause)) => Ok(Change::Keep(waiting(&cause))),
             Ok(()) => {
+                let present = sealed.open(keys).get(name).cloned();
+                // A rotation to the same password sets it again in PostgreSQL, which can be a repair.
+                let may_skip = (ctx.is_strict() || !name.is_role()) && !sealed.has_other_key(name, keys);
+                if may_skip && is_in_force(&entry, present.as_ref(), name, &answers) {
+                    return Ok(Change::Keep(Poll::Done(present)));
+                }
                 let entry = Entry { generation: next_generation(&sealed, &answers, keys), ..entry.clone() };
                 sealed.add(name, &entry, keys).map_err(|error| refusal(&error.to_string()))?;
-                Ok(Change::Write(sealed.text(), Poll::Done(entry)))
+                Ok(Change::Write(sealed.text(), Poll::Done(Some(entry))))
             }
         }
     };
@@ -113,6 +119,15 @@ async fn store(
         result => result.map_err(|error| update_failure(error, "Storing the secret")),
     };
     Follower::new(READY_TIMEOUT).until(ctx, named, attempt).await
+}
+
+/// After the DCS was restored, a member may have a later value than the stored one.
+fn is_in_force(wanted: &Entry, stored: Option<&Entry>, name: Name, answers: &Answers) -> bool {
+    let is_same = |it: &Entry| (&it.value, &it.user, &it.token) == (&wanted.value, &wanted.user, &wanted.token);
+    let mut revisions =
+        answers.iter().filter_map(|(_, answer)| answer.as_ref().ok()?.status.revisions.get(name.text()));
+    stored.map_or(wanted.value.is_empty(), is_same)
+        && revisions.all(|revision| *revision <= stored.map_or(0, Entry::revision))
 }
 
 /// The time in milliseconds, unless this host's clock is behind that of an earlier change.

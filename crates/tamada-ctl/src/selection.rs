@@ -78,6 +78,17 @@ pub async fn choose(
         if members.is_empty() {
             return Err(Failure::Command(format!("No {role_label} among provided members")));
         }
+        // `--role` excludes members on purpose.
+        let is_excluded =
+            |name: &MemberName| args.flag(ROLE) && groups.iter().any(|named| named.cluster.member(name).is_some());
+        let skipped =
+            names.iter().map(|name| MemberName::new(name)).find(|name| !members.contains(name) && !is_excluded(name));
+        if let Some(name) = skipped.filter(|_| ctx.is_strict()) {
+            let kind = if matches!(filter, RoleFilter::Replica) { "replica" } else { "member" };
+            return Err(Failure::Command(format!(
+                "Nothing was changed, because {name} is not a running {kind} of {scope}"
+            )));
+        }
     }
     Ok(Selection { clusters: Clusters::new(groups, filter, &members)?, members })
 }

@@ -73,6 +73,7 @@ pub const SET: &str = "set";
 pub const SITE: &str = "site";
 pub const SKIP_ARCHIVING: &str = "skip-archiving";
 pub const STDIN: &str = "stdin";
+pub const STRICT: &str = "strict";
 pub const TAKE_OVER: &str = "take-over";
 pub const TARGET_LSN: &str = "target-lsn";
 pub const TARGET_NAME: &str = "target-name";
@@ -91,6 +92,9 @@ pub const WATCH_TWO: &str = "W";
 pub const WITHOUT_BACKUP: &str = "without-backup";
 pub const WEBHOOK: &str = "URL";
 
+/// The `--format` of every command that does not define its own; see [`crate::report`].
+pub const REPORT: &str = "report";
+
 /// The required arguments that follow an optional cluster name.
 pub const OPERANDS: [&str; 5] = [CODE, NAME, POOLER, RULE, WEBHOOK];
 
@@ -106,6 +110,7 @@ pub fn definition(prog: &str) -> Command {
     .concat();
     commands.sort_by(|a, b| a.get_name().cmp(b.get_name()));
     let mut root = group_of("tamadactl", "Inspect and manage PostgreSQL clusters", commands)
+        .mut_subcommands(with_report)
         .bin_name(prog)
         .no_binary_name(true)
         .args_override_self(true)
@@ -115,6 +120,9 @@ pub fn definition(prog: &str) -> Command {
             option(CONFIG_FILE, "FILE", "Read this configuration file").short('c'),
             option(DCS_URL, "URL", "Use this DCS instead of the configured one").short('d').visible_alias("dcs"),
             flag(INSECURE, "Do not verify the certificates of the members' REST APIs").short('k'),
+            flag(STRICT, "Exit 0 exactly if the wanted state holds at the end")
+                .global(true)
+                .display_order(usize::MAX - 1),
             // patronictl rejects `-h`.
             flag("help", "Print help")
                 .short((prog != "patronictl").then_some('h'))
@@ -126,6 +134,14 @@ pub fn definition(prog: &str) -> Command {
     root
 }
 
+fn with_report(command: Command) -> Command {
+    let command = command.mut_subcommands(with_report);
+    if command.is_subcommand_required_set() || command.get_arguments().any(|arg| arg.get_id() == FORMAT) {
+        return command;
+    }
+    command.arg(format().id(REPORT).value_parser(Kind::OneOf(&["pretty", "json"])))
+}
+
 fn inspection() -> Vec<Command> {
     let clusters = || cluster().value_name("CLUSTER_NAMES").action(ArgAction::Append);
     let member = || option(MEMBER, "NAME", "Select this member").short('m');
@@ -135,7 +151,7 @@ fn inspection() -> Vec<Command> {
             flag(TIMESTAMP, "Print the current time first").short('t'),
             option(SITE, "SITE", "List only the members in this site"),
         ]),
-        command("topology", "List the members as a replication tree", [clusters(), group()]).args(watch()),
+        command("topology", "List the members as a replication tree", [clusters(), group(), format()]).args(watch()),
         command("backups", "List the pgBackRest backups and what can be restored", [cluster(), group(), format()])
             .arg(option(MEMBER, "NAME", "Ask this member; default: the first that can read the repository").short('m'))
             .args_conflicts_with_subcommands(true)
@@ -148,7 +164,7 @@ fn inspection() -> Vec<Command> {
             option(EFFECTIVE, "MEMBER", "Print each setting of this member (default: the leader) with its origin")
                 .num_args(0..=1)
                 .allow_hyphen_values(false),
-            format().requires(EFFECTIVE).help("The output format of --effective; default: pretty"),
+            format().help("The output format; default: pretty. tsv needs --effective"),
         ]),
         command("doctor", "Check a running cluster, and print findings with remedies", [cluster(), group(), format()])
             .args([

@@ -24,6 +24,14 @@ pub struct Invocation {
     pub args: Args,
 }
 
+impl Invocation {
+    /// Without `--strict`, the JSON of `remove` is patronictl's list of the members.
+    pub fn prints_report(&self) -> bool {
+        let option = if self.command == "remove" && self.args.flag(STRICT) { FORMAT } else { REPORT };
+        self.args.text(option) == Some("json")
+    }
+}
+
 /// The arguments and options that were given, global ones included, by ID.
 #[derive(Clone, Default)]
 pub struct Args(BTreeMap<String, Vec<String>>);
@@ -63,16 +71,24 @@ impl Args {
 
 /// The error is a usage error or the help page; `clap::Error::use_stderr` says which.
 pub fn parse(prog: &str, words: &[String]) -> Result<Invocation, clap::Error> {
+    let words = without_separator_before_command(&definition(prog), words);
+    parse_exactly(prog, &words)
+        .or_else(|error| with_verb_as_cluster(&words).and_then(|words| parse_exactly(prog, &words).ok()).ok_or(error))
+        .map_err(|error| suggest::for_mistake(suggest::safely(error, prog), &words))
+}
+
+/// Whether an invalid command line was meant to print the JSON object.
+pub fn asks_for_report(prog: &str, words: &[String]) -> bool {
+    let root = definition(prog);
+    let command = words.iter().fold(&root, |command, word| command.find_subcommand(word).unwrap_or(command));
+    let line = format!("{} ", words.join(" "));
+    command.get_arguments().any(|arg| arg.get_id() == REPORT)
+        && [" --format json ", " --format=json ", " -f json ", " -fjson "].iter().any(|option| line.contains(option))
+}
+
+fn parse_exactly(prog: &str, words: &[String]) -> Result<Invocation, clap::Error> {
     let mut command = &mut definition(prog);
-    let words = without_separator_before_command(command, words);
-    let matches = command
-        .try_get_matches_from_mut(&words)
-        .or_else(|error| {
-            with_verb_as_cluster(&words)
-                .and_then(|words| definition(prog).try_get_matches_from(words).ok())
-                .ok_or(error)
-        })
-        .map_err(|error| suggest::for_mistake(suggest::safely(error, prog), &words))?;
+    let matches = command.try_get_matches_from_mut(words)?;
     let (mut matches, mut path, mut args) = (&matches, Vec::new(), Args::default());
     loop {
         for arg in command.clone().get_arguments() {
@@ -123,7 +139,7 @@ fn require_operand(command: &mut Command, args: &mut Args) -> Result<(), clap::E
     Ok(())
 }
 
-/// `backups setup -f json` lists the cluster named `setup`, because only the listing has that option.
+/// `backups setup -f yaml` lists the cluster named `setup`, because only the listing has that format.
 fn with_verb_as_cluster(words: &[String]) -> Option<Vec<String>> {
     let at = words.windows(2).position(|pair| pair[0] == "backups" && BACKUPS_VERBS.contains(&pair[1].as_str()))? + 1;
     Some([&words[..at], &words[at + 1..], &["--".to_owned(), words[at].clone()]].concat())
@@ -206,7 +222,8 @@ mod tests {
             ("hba add demo --before 1 x", "hba add CLUSTER_NAME=demo LINE=x before=1"),
             ("backups demo -f json", "backups CLUSTER_NAME=demo format=json"),
             ("backups setup -m a", "backups CLUSTER_NAME=setup member=a"),
-            ("backups verify -f json", "backups CLUSTER_NAME=verify format=json"),
+            ("backups verify -f yaml", "backups CLUSTER_NAME=verify format=yaml"),
+            ("backups verify -f json", "backups verify report=json"),
             ("backups -f json verify", "backups CLUSTER_NAME=verify format=json"),
             ("backups verify verify", "backups verify CLUSTER_NAME=verify"),
             ("backups -- setup", "backups CLUSTER_NAME=setup"),
@@ -239,6 +256,16 @@ mod tests {
                 let expected = if needs_group { format!("{hint} --group 1") } else { hint.clone() };
                 assert_eq!(tamada_model::citus::with_group_option(&hint, Some(1)), expected);
             }
+        }
+    }
+
+    #[test]
+    fn every_command_has_the_options_for_scripts() {
+        let root = definition("tamadactl");
+        let commands = root.get_subcommands().flat_map(|parent| parent.get_subcommands().chain([parent]));
+        for command in commands.filter(|command| !command.is_subcommand_required_set()) {
+            let has = |long| command.get_arguments().any(|arg| arg.get_long() == Some(long));
+            assert!(has(STRICT) && has(FORMAT), "{command}");
         }
     }
 

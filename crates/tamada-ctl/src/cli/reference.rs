@@ -56,8 +56,11 @@ fn sections(command: &mut Command) -> String {
     let usage = command.render_usage().to_string().replace("Usage: ", "");
     let (name, about) = (command.get_bin_name().unwrap(), command.get_about().unwrap());
     let mut text = format!("\n### {name}\n\n{about}.\n\n```text\n{usage}\n```\n");
-    let (arguments, options): (Vec<&Arg>, Vec<&Arg>) =
-        command.get_arguments().filter(|arg| arg.get_id() != "help").partition(|arg| arg.is_positional());
+    let is_root = command.get_name() == "tamadactl";
+    let (arguments, options): (Vec<&Arg>, Vec<&Arg>) = command
+        .get_arguments()
+        .filter(|arg| arg.get_id() != "help" && (is_root || !arg.is_global_set()))
+        .partition(|arg| arg.is_positional());
     let rows: String = arguments.into_iter().chain(options).map(row).collect();
     if !rows.is_empty() {
         text += &format!("\n| Argument | Meaning |\n|---|---|\n{rows}");

@@ -77,13 +77,16 @@ pub(super) async fn request_first(ctx: &mut Context, named: &NamedCluster) -> Re
     }
     check_obstacles(named, Task::Full, None)?;
     let own = Request::new(Reason::First, clock::now());
+    let had_changed = ctx.console.report.changed.get();
     let requested = change(ctx, named, |tasks| {
         // The same backup may be found again, and that outcome must be noticed.
         tasks[Task::Full].last = None;
         tasks[Task::Full].request.get_or_insert(own.clone()).renew();
     });
     requested.await?;
-    follow(ctx, named, Task::Full, None).await
+    let outcome = follow(ctx, named, Task::Full, None).await?;
+    ctx.console.report.changed.set(had_changed || !outcome.existed);
+    Ok(outcome)
 }
 
 fn check_obstacles(named: &NamedCluster, task: Task, member: Option<&str>) -> Result<(), Failure> {
@@ -170,6 +173,7 @@ async fn follow(
     let (label, member, time) =
         (outcome.backup.as_deref().unwrap_or(task.name()), &outcome.member, text::duration(&outcome));
     let verb = if task == Task::Verify { "restored and checked" } else { "taken" };
+    ctx.console.report.set("backup", outcome.backup.clone());
     outcome.detail.iter().for_each(|detail| ctx.console.print(sentence(detail)));
     ctx.console.print(match outcome.existed {
         true => format!("The repository already has the backup {label}"),

@@ -74,7 +74,7 @@ pub async fn list(ctx: &mut Context, args: &Args, scope: &str) -> Result<(), Fai
         let Err(why) = other else { continue };
         let message = format!("Cannot read repo{repo}: {why}");
         // Scripts written for 0.3.0 get the exit code of the first repository.
-        if *repo == 1 {
+        if *repo == 1 || ctx.is_strict() {
             result = Err(Failure::Command(message));
         } else {
             ctx.console.warn(message);

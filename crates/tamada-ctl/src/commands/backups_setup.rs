@@ -45,6 +45,9 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     if given.is_none() && args.flag(S3_KEY) && has_only_keys_to_change(&named) {
         return renew_keys(ctx, args, &named).await;
     }
+    if ctx.is_strict() && !args.flag(S3_KEY) && check_mode(&named).is_err() && is_complete(&named, given.as_ref()) {
+        return Err(Failure::Already("Backups are set up; the repository was not tried again".to_owned()));
+    }
     let action = Action::BackupsSetup;
     claim::check(ctx, &named, action.command())?;
     let named = settled(ctx, &named).await?;
@@ -121,6 +124,17 @@ pub(super) async fn stanzas(ctx: &Context, member: &Member) -> Result<Vec<String
 
 fn members(named: &NamedCluster) -> Vec<(&MemberName, &Member)> {
     named.cluster.members.iter().map(|(name, member)| (name, &**member)).collect()
+}
+
+/// Whether the keys show a finished set-up. They must do while a pause or an operation forbids the trial.
+fn is_complete(named: &NamedCluster, repository: Option<&RepositoryUrl>) -> bool {
+    let (config, tasks) = (named.config_in_force(), BackupTasks::of(&named.cluster));
+    let full = &tasks[Task::Full];
+    set_up(&config, &named.scope, named.group, repository.or(url(&config).as_ref())) == config
+        && full.last_success.is_some()
+        && full.failure().is_none()
+        && !full.is_requested()
+        && !named.mode().standby_cluster
 }
 
 fn has_only_keys_to_change(named: &NamedCluster) -> bool {

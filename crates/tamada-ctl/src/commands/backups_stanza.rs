@@ -103,7 +103,11 @@ async fn move_to(ctx: &mut Context, args: &Args, named: &NamedCluster, stanza: &
     let name = format!("{stanza} {repository}");
     let has_moved = |named: &NamedCluster| ownership(named).is_some_and(|own| own.repository == name);
     let named = wait(ctx, named, "begun to use the stanza", has_moved).await?;
-    backup::request(ctx, &named, Task::Full, None).await?;
+    if present == stanza && ctx.is_strict() {
+        backup::request_first(ctx, &named).await?;
+    } else {
+        backup::request(ctx, &named, Task::Full, None).await?;
+    }
     ctx.console.print(format_args!("This cluster archives to the stanza {stanza} now"));
     Ok(())
 }

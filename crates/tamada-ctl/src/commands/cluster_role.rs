@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use hyper::Method;
 use serde_json::{Map, Value, json};
-use tamada_model::{Cluster, Member, MemberName, Role};
+use tamada_model::{Cluster, Member, MemberName, Role, document};
 
 use crate::cli::{Args, CLUSTER, HOST, PORT, PRIMARY_SLOT_NAME, RESTORE_COMMAND};
 use crate::clock;
@@ -79,10 +79,19 @@ async fn change_role(ctx: &mut Context, args: &Args, action: Action, patch: &Val
     let Some(leader) = named.cluster.leader_name().cloned() else {
         return Err(Failure::Command(format!("Cluster has no leader, {noun} is not possible")));
     };
-    if role(&named.cluster) == Some(action.role()) {
-        return Err(Failure::command("Cluster is already in the required state"));
+    let mut wanted = named.config_in_force();
+    patch.as_object().into_iter().for_each(|patch| {
+        document::patch(&mut wanted, patch);
+    });
+    let state = "Cluster is already in the required state".to_owned();
+    if is_done(&named.cluster, &leader, action) && wanted == named.config_in_force() {
+        return Err(Failure::Already(state));
     }
-    ctx.console.print("Current cluster topology");
+    // With `--strict`, a standby cluster gets the source that was named.
+    if role(&named.cluster) == Some(action.role()) && !ctx.is_strict() {
+        return Err(Failure::Command(state));
+    }
+    ctx.console.print_table("Current cluster topology");
     members::show(&mut ctx.console, &named, Format::Pretty, Columns::AsNeeded);
     let question = format!("Are you sure you want to {verb} {scope} cluster?");
     selection::confirm(ctx, args, &question, &format!("Aborted cluster {noun}")).await?;

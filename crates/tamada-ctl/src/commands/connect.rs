@@ -6,6 +6,7 @@ mod tls;
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use serde_json::{Value, json};
 use tamada_diagnose::vip::PrimaryAddresses;
 use tamada_model::{Cluster, Member};
 
@@ -52,8 +53,20 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     };
     let routes = routes(&cluster, &servers, &vips.all());
     let drivers = args.text(DRIVER).and_then(Driver::named).map_or_else(|| Driver::ALL.to_vec(), |driver| vec![driver]);
-    ctx.console.print(text(&scope, &routes, &drivers, &prepared));
+    let objects = routes.iter().map(|route| object(route, &drivers)).collect();
+    ctx.console.print_result(text(&scope, &routes, &drivers, &prepared), [("routes", objects)]);
     Ok(())
+}
+
+fn object(route: &Route, drivers: &[Driver]) -> Value {
+    let kind = match route.kind {
+        RouteKind::ApplicationHost => "application_host",
+        RouteKind::VirtualIp => "virtual_ip",
+        RouteKind::Members => "members",
+    };
+    let addresses: Value = route.addresses.iter().map(|(host, port)| json!({"host": host, "port": port})).collect();
+    let settings: Value = drivers.iter().map(|driver| (driver.name(), driver.settings(route))).collect();
+    json!({"kind": kind, "addresses": addresses, "settings": settings, "warning": route.tls.warning()})
 }
 
 /// The best route comes first.

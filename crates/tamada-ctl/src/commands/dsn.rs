@@ -20,6 +20,6 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     };
     let address = candidates.iter().filter_map(|name| cluster.member(name)).find_map(Member::address);
     let (host, port) = address.ok_or_else(|| Failure::command("Can not find a suitable member"))?;
-    ctx.console.print(format_args!("host={host} port={port}"));
+    ctx.console.print_result(format!("host={host} port={port}"), [("host", host.into()), ("port", port.into())]);
     Ok(())
 }

@@ -41,7 +41,10 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     // The last valid values are hidden from the operator; `review_change` computes them again below.
     let mut written = (*before.value).clone();
     written.shift_remove(LAST_VALID);
-    let after = changed(ctx, args, &scope, &written).await?;
+    let (after, given) = changed(ctx, args, &scope, &written).await?;
+    if ctx.is_strict() {
+        require_valid(ctx, &named, &without(&written, &given), &after).await?;
+    }
     let dcs = ctx.dcs_config()?.section();
     let Resolved { to_store, mut warnings, .. } = review_change(&before.value, &after, dcs);
     warnings.extend(unknown_preferred_leader(&named, &after));
@@ -67,6 +70,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         warn(ctx, &[ENDS_PAUSE.to_owned()]);
     }
     if confirm(ctx, args).await? == Confirmation::No {
+        ctx.fail_if_strict("The change was not confirmed");
         return Ok(());
     }
     if ends_pause {
@@ -88,6 +92,34 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     Ok(())
 }
 
+/// A value that the command gives is checked as a new one, although an earlier run may have stored it.
+fn without(stored: &Document, given: &Document) -> Document {
+    let rest = |(key, value): (&String, &Value)| match (value, given.get(key)) {
+        (Value::Object(section), Some(Value::Object(given))) => Some((key.clone(), without(section, given).into())),
+        (_, given) => (given != Some(value)).then(|| (key.clone(), value.clone())),
+    };
+    stored.iter().filter_map(rest).collect()
+}
+
+/// With `--strict`, nothing is stored that the members would ignore, adjust or refuse.
+async fn require_valid(
+    ctx: &mut Context,
+    named: &NamedCluster,
+    before: &Document,
+    after: &Document,
+) -> Result<(), Failure> {
+    let dcs = ctx.dcs_config()?.section();
+    let known = review_change(before, before, dcs).warnings;
+    let mut problems = review_change(before, after, dcs).warnings;
+    problems.retain(|problem| !known.contains(problem));
+    problems.extend(parameters::warnings(ctx, &named.cluster, before, after).await.unwrap_or_default());
+    if problems.is_empty() {
+        Ok(())
+    } else {
+        Err(Failure::Command(format!("Nothing was changed:\n{}", problems.join("\n"))))
+    }
+}
+
 fn warn(ctx: &mut Context, warnings: &[String]) {
     warnings.iter().for_each(|warning| ctx.console.print_error(&format!("Warning: {warning}")));
 }
@@ -101,26 +133,36 @@ fn unknown_preferred_leader(named: &NamedCluster, config: &Document) -> Option<S
         .then(|| format!("preferred_leader is {name}, but the cluster has no such member{hint}"))
 }
 
-/// Applies `--replace`, then `--apply`, then `-s` and `-p`. Without any of them, opens the editor.
-async fn changed(ctx: &mut Context, args: &Args, scope: &str, before: &Document) -> Result<Document, Failure> {
+/// Applies `--replace`, then `--apply`, then `-s` and `-p`. Without any of them, opens the editor. Also returns the values
+/// that the options give.
+async fn changed(
+    ctx: &mut Context,
+    args: &Args,
+    scope: &str,
+    before: &Document,
+) -> Result<(Document, Document), Failure> {
     let settings = change::settings(args.texts(SET), args.texts(PG))?;
     if settings.is_empty() && args.text(APPLY).is_none() && args.text(REPLACE).is_none() {
-        return editor::edit(ctx, scope, before).await;
+        return Ok((editor::edit(ctx, scope, before).await?, Document::new()));
     }
-    let mut after = before.clone();
+    let (mut after, mut given) = (before.clone(), Document::new());
     if let Some(file) = args.text(REPLACE) {
         let document = read(ctx, file).await?;
-        after = Document::new();
+        // A scheduled run with a file from git must not turn failover on during maintenance.
+        after.retain(|key, _| key == "pause" && ctx.is_strict());
         document::patch(&mut after, &document);
+        document::patch(&mut given, &document);
     }
     if let Some(file) = args.text(APPLY) {
         let document = read(ctx, file).await?;
         document::patch(&mut after, &document);
+        document::patch(&mut given, &document);
     }
     for setting in settings {
+        setting.clone().apply(&mut given);
         setting.apply(&mut after);
     }
-    Ok(after)
+    Ok((after, given))
 }
 
 /// A YAML mapping from a file, or from standard input for `-`.

@@ -30,7 +30,8 @@ async fn flush_restarts(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let mut outcomes = Outcomes::of("flush scheduled restart");
     for name in &members {
         let member = clusters.member(name);
-        if member.scheduled_restart.is_none() {
+        // The member key shows a new schedule only after an HA cycle.
+        if member.scheduled_restart.is_none() && !ctx.is_strict() {
             ctx.console.print(format_args!("No scheduled restart for member {name}"));
             continue;
         }
@@ -39,6 +40,7 @@ async fn flush_restarts(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         let Some(response) = outcomes.record(&mut ctx.console, name, result) else { continue };
         match response.status {
             200 => ctx.console.print(format_args!("Success: flush scheduled restart for member {name}")),
+            404 if ctx.is_strict() => ctx.console.print(format_args!("No scheduled restart for member {name}")),
             _ => outcomes.print_failure(&mut ctx.console, name, &response),
         }
     }
@@ -64,6 +66,9 @@ async fn flush_switchover(ctx: &mut Context, args: &Args) -> Result<(), Failure>
                 (status @ (200 | 404), body) => {
                     let outcome = if status == 200 { "Success" } else { "Failed" };
                     ctx.console.print(format_args!("{outcome}: {body}"));
+                    if status == 404 {
+                        ctx.fail_if_strict(format!("The switchover was not cancelled, and may have begun: {body}"));
+                    }
                     return Ok(());
                 }
                 (status, body) => {

@@ -111,7 +111,12 @@ async fn change(ctx: &mut Context, args: &Args, edit: &Edit<'_>) -> Result<(), F
         }
         plan(ctx, now, edit).await
     });
-    let (report, verdicts) = stored.await?;
+    let stored = stored.await;
+    // An earlier run may have stored the removal, and failed while it waited.
+    if ctx.is_strict() && matches!(stored, Err(Failure::Already(_))) && configured(&named.config_in_force()).is_some() {
+        survey::await_loaded(ctx, &named, None).await?;
+    }
+    let (report, verdicts) = stored?;
     report.iter().for_each(|text| ctx.console.print(text));
     if let Edit::Add { rule, .. } = edit {
         report_bypasses(ctx, &verdicts, rule);
@@ -185,6 +190,9 @@ impl Edit<'_> {
                         Failure::command("A rule is removed by its text, because the numbers change").with_hints([
                             format!("rule {rule} is '{}'", line::masked(text).replace(char::is_control, " ")),
                         ])
+                    }
+                    None if line::check(rule).is_ok() => {
+                        Failure::Already("There is no such rule".to_owned()).with_hints(see_list())
                     }
                     None => Failure::command("There is no such rule").with_hints(see_list()),
                 });

@@ -20,7 +20,8 @@ pub async fn list(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
 }
 
 pub async fn topology(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
-    show_clusters(ctx, args, Format::Topology, Columns::AsNeeded).await
+    let format = Format::from_args(args);
+    show_clusters(ctx, args, if format.is_table() { Format::Topology } else { format }, Columns::AsNeeded).await
 }
 
 async fn show_clusters(ctx: &mut Context, args: &Args, format: Format, columns: Columns) -> Result<(), Failure> {
@@ -30,6 +31,7 @@ async fn show_clusters(ctx: &mut Context, args: &Args, format: Format, columns: 
     };
     if scopes.is_empty() {
         ctx.console.warn("Listing members: No cluster names were provided");
+        ctx.fail_if_strict("No cluster was listed");
         return Ok(());
     }
     loop {
@@ -41,6 +43,9 @@ async fn show_clusters(ctx: &mut Context, args: &Args, format: Format, columns: 
             members::show_groups(ctx, args, &in_site(args, &groups)?, format, columns);
             for named in &groups {
                 show_notes(ctx, named, format).await;
+            }
+            if ctx.is_strict() {
+                ctx.console.report.verdict(&Ok(()))?;
             }
             ctx.print_dcs_advice();
         }

@@ -24,7 +24,6 @@ use crate::outcome::{describe_call_error, warnings};
 use crate::{claim, clock, selection, store};
 use plan::{Node, Target};
 
-const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 /// For what normally takes a moment: a switchover in progress, or a standby's return to `/sync`.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(15);
 /// For a change of the voters or of the roster.
@@ -101,7 +100,7 @@ async fn check(ctx: &mut Context, named: &mut NamedCluster, word: &str) -> Resul
 
 /// The state of the member's PostgreSQL. `None` if its agent does not respond.
 async fn state(ctx: &Context, named: &NamedCluster, name: &MemberName) -> Option<String> {
-    Some(ctx.client()?.status_of(named.cluster.member(name)?, STATUS_TIMEOUT).await?.state.unwrap_or_default())
+    Some(ctx.status_of(named.cluster.member(name)?).await?.state.unwrap_or_default())
 }
 
 async fn perform(ctx: &mut Context, named: &mut NamedCluster, target: &Target) -> Result<(), Failure> {
@@ -248,6 +247,7 @@ async fn remove_node(ctx: &mut Context, named: &NamedCluster, target: &Target) -
         // This step cannot be undone, and a blocked terminal may have held the command until its claim lapsed.
         plan::check_database(&ctx.read_again(named).await?, target)?;
         let client = statuses.client().ok_or_else(|| store::failure(&statuses))?;
+        ctx.console.report.note_change(true);
         last = client.change(MemberChange::Remove { address: address.clone() }, deadline.left()).await.err();
         // Only the next poll shows the result, so that one ends the wait at the deadline.
         Ok(Poll::Working)

@@ -71,6 +71,7 @@ pub async fn run(ctx: &mut Context, command: &str, args: &Args) -> Result<(), Fa
     if let Some(verb) = command.strip_prefix("backups ")
         && backups::verb_is_cluster(ctx, args, verb).await
     {
+        ctx.console.report.is_json = false;
         return backups::list(ctx, args, verb).await;
     }
     if FOR_ONE_GROUP.contains(&command) {

@@ -180,7 +180,7 @@ pub async fn until_members_run(ctx: &mut Context, named: &NamedCluster) -> Resul
         print(ctx, &format!("Warning: {}", left_behind(&ctx.prog, &named, name)));
     }
     if let Some(what) = awaited(&named.cluster) {
-        print(ctx, &format!("The agents still wait for {what}; see: {} why {}", ctx.prog, named.scope));
+        ctx.console.print_failure(format!("The agents still wait for {what}; see: {} why {}", ctx.prog, named.scope));
     }
     if named.cluster.is_unlocked() { Err(Failure::Reported) } else { Ok(()) }
 }

@@ -12,7 +12,7 @@ use tamada_model::MemberName;
 
 use crate::cli::{Args, CLUSTER, FORCE, WAIT};
 use crate::commands::flush::leader_first;
-use crate::commands::reload::loop_wait;
+use crate::commands::reload::{loop_wait, ttl};
 use crate::context::{Context, Request};
 use crate::failure::Failure;
 use crate::follower::{Follower, Poll};
@@ -63,10 +63,12 @@ pub async fn run(ctx: &mut Context, args: &Args, action: Action) -> Result<(), F
     let group = ctx.group_or_own(args);
     let scope = ctx.scope(args.text(CLUSTER))?;
     let mut named = ctx.read(&scope, group).await?;
-    match (named.mode().pause, action) {
-        (true, Action::Pause) => return Err(Failure::command("Cluster is already paused")),
-        (false, Action::Resume) => return Err(Failure::command("Cluster is not paused")),
-        (false, Action::Pause) | (true, Action::Resume) => {}
+    if named.mode().pause == action.pauses() {
+        if ctx.is_strict() {
+            wait_for_all(ctx, &named, action).await?;
+        }
+        let state = if action.pauses() { "already paused" } else { "not paused" };
+        return Err(Failure::Already(format!("Cluster is {state}")));
     }
     if action == Action::Resume {
         primaries::check(ctx, &mut named, args.flag(FORCE)).await?;
@@ -92,12 +94,16 @@ async fn report(
     action: Action,
     response: &Response,
 ) -> Result<(), Failure> {
+    let verb = action.verb();
     match (response.status, response.text()) {
-        (200, _) if args.flag(WAIT) => wait_for_all(ctx, named, action).await?,
+        (200, _) if args.flag(WAIT) || ctx.is_strict() => {
+            ctx.console.print(format_args!("'{verb}' request sent, waiting until it is recognized by all nodes"));
+            wait_for_all(ctx, named, action).await?;
+            print_success(ctx, action);
+        }
         (200, _) => print_success(ctx, action),
         (status, body) => {
-            let verb = action.verb();
-            ctx.console.print(format_args!("Failed: {verb} cluster management status code={status}, ({body})"));
+            ctx.console.print_failure(format_args!("Failed: {verb} cluster management status code={status}, ({body})"));
             print_causes(&mut ctx.console, response);
             if args.flag(WAIT) {
                 return Err(Failure::Reported);
@@ -111,26 +117,25 @@ fn print_success(ctx: &mut Context, action: Action) {
     ctx.console.print(format_args!("Success: cluster management is {}", action.done()));
 }
 
-/// Waits a little longer than `loop_wait` for all members to publish the new state in their member keys.
+/// Waits for all members to publish the new state in their member keys.
 async fn wait_for_all(ctx: &mut Context, before: &NamedCluster, action: Action) -> Result<(), Failure> {
     let verb = action.verb();
-    ctx.console.print(format_args!("'{verb}' request sent, waiting until it is recognized by all nodes"));
-    let loop_wait = loop_wait(before);
+    // A busy member can miss a cycle. After `ttl` it has either written its key or lost it.
+    let seconds = if ctx.is_strict() { ttl(before).as_secs() } else { loop_wait(before) };
     let check = async |_: &mut Context, now| {
         let behind = behind(before, &now, action);
         Ok(if behind.is_empty() { Poll::Done(behind) } else { Poll::Incomplete(behind) })
     };
     let stored = format!("the {verb} is stored: some members may follow it already, and all do when the DCS is back");
-    let mut follower = Follower::new(Duration::from_secs(loop_wait.saturating_add(1))).with_outage_hint(stored);
+    let mut follower = Follower::new(Duration::from_secs(seconds.saturating_add(1))).with_outage_hint(stored);
     let behind = follower.until(ctx, before, check).await?;
     if behind.is_empty() {
-        print_success(ctx, action);
         return Ok(());
     }
     // This is a failure: a member whose key does not change may be dead, but it may also be hung and still act on the
     // old state.
     let behind = join_names(&behind);
-    ctx.console.print(format_args!("{behind} members didn't recognized pause state after {loop_wait} seconds"));
+    ctx.console.print(format_args!("{behind} members didn't recognized pause state after {seconds} seconds"));
     Err(Failure::Reported)
 }
 

@@ -49,7 +49,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     if !args.flag(RESUME) && !args.flag(ABORT) {
         return start(ctx, args, &named).await;
     }
-    let pitr = active(&named)?;
+    let pitr = active(&named, if args.flag(ABORT) { PitrPhase::Aborted } else { PitrPhase::Completed })?;
     if args.flag(ABORT) {
         return abort(ctx, args, &named, pitr).await;
     }
@@ -62,15 +62,19 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     follow::to_the_end(ctx, args, &named, pitr.id).await
 }
 
-fn active(named: &NamedCluster) -> Result<&Pitr, Failure> {
+/// `goal` is the phase in which the command would leave the recovery.
+fn active(named: &NamedCluster, goal: PitrPhase) -> Result<&Pitr, Failure> {
+    let last = named.cluster.pitr.as_ref().map_or(PitrPhase::Aborted, |key| key.value.phase);
+    let failure =
+        if last == goal && named.cluster.running_leader().is_some() { Failure::Already } else { Failure::Command };
     match named.cluster.pitr.as_ref().map(|key| &key.value) {
         Some(pitr) if pitr.phase.is_active() => Ok(pitr),
-        Some(Pitr { plan, phase, .. }) => Err(Failure::Command(format!(
+        Some(Pitr { plan, phase, .. }) => Err(failure(format!(
             "No point-in-time recovery is in progress; the last one, to {}, was {}",
             plan.target,
             phase.text()
         ))),
-        None => Err(Failure::command("No point-in-time recovery is in progress")),
+        None => Err(failure("No point-in-time recovery is in progress".to_owned())),
     }
 }
 

@@ -72,7 +72,7 @@ pub async fn remove(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let is_stored = before.config_in_force().get(POOLERS).is_some_and(|poolers| poolers.get(name).is_some());
     if !is_stored && Reports::take(ctx, &before.cluster).await.of(name).next().is_none() {
         let hint = format!("`{} pooler list` shows the poolers", ctx.prog);
-        return Err(Failure::Command(format!("There is no pooler {name}")).with_hints([hint]));
+        return Err(Failure::Already(format!("There is no pooler {name}")).with_hints([hint]));
     }
     let named = store(ctx, args, name, |_| Ok(is_stored.then_some(Value::Null))).await?;
     let is_gone = |named: &NamedCluster, reports: &Reports| {

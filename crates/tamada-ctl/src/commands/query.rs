@@ -41,6 +41,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         match execute(&mut ctx.console, &cluster, args, &info, &sql).await {
             Ok(Some(result)) => output.print_result(&mut ctx.console, result),
             Ok(None) => {}
+            Err(error) if ctx.is_strict() => return Err(Failure::Command(describe(&error, args).1)),
             // The exit code stays 0, as in patronictl.
             Err(error) => {
                 let (summary, detail) = describe(&error, args);
@@ -107,6 +108,7 @@ async fn execute(
     let result = session.execute(sql).await.map_err(QueryError::Statement)?;
     if session.in_transaction() {
         console.warn("The SQL left a transaction open, and it is rolled back; end it with COMMIT to keep its changes");
+        console.report.fail_if_strict("The transaction was rolled back");
     }
     Ok(result)
 }

@@ -27,7 +27,10 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         [] => vec![ask_member(ctx, members).await?],
         _ => members,
     };
-    if !chosen.is_empty() {
+    let waits = args.flag(WAIT) || ctx.is_strict();
+    if chosen.is_empty() {
+        ctx.fail_if_strict("Nothing was changed, because no member was named");
+    } else {
         let question = format!("Are you sure you want to reinitialize members {}?", join_names(&chosen));
         selection::confirm(ctx, args, &question, "Aborted reinitialize").await?;
     }
@@ -36,14 +39,14 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     for name in &chosen {
         ctx.console.group = clusters.of(name).group;
         let member = clusters.member(name);
-        let watched = if args.flag(WAIT) { Some(wait::Watched::new(ctx, name, member).await) } else { None };
+        let watched = if waits { Some(wait::Watched::new(ctx, name, member).await) } else { None };
         if reinitialize(ctx, args, member, name, &mut outcomes).await? == Started::Yes {
             started.extend(watched);
         }
     }
     let completed = wait::until_finished(ctx, &clusters, started).await?;
     outcomes.finish()?;
-    if args.flag(WAIT) && completed < chosen.len() {
+    if waits && completed < chosen.len() {
         return Err(Failure::Reported);
     }
     Ok(())
@@ -88,7 +91,10 @@ async fn reinitialize(
             return Ok(Started::No);
         }
         match ctx.console.confirm("Do you want to cancel it and reinitialize anyway?").await? {
-            Confirmation::Yes => force = true,
+            Confirmation::Yes => {
+                ctx.console.report.retry();
+                force = true;
+            }
             Confirmation::No => return Ok(Started::No),
         }
     }

@@ -1,31 +1,40 @@
 //! `reload`: members read their configuration again.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hyper::Method;
 use serde_json::Value;
-use tamada_model::Settings;
 use tamada_model::document::scalar_text;
+use tamada_model::{Member, MemberName, Settings};
+use tamada_wire::diagnostics::DIAGNOSTICS_PATH;
+use tamada_wire::rest::MemberStatus;
 
 use crate::cli::Args;
 use crate::context::{Context, Request};
 use crate::failure::Failure;
+use crate::follower::{self, Follower, Poll};
 use crate::members::NamedCluster;
 use crate::outcome::Outcomes;
-use crate::selection::{self, Selection, choose_by_role, join_names};
+use crate::selection::{self, Clusters, Selection, choose_by_role, join_names};
 
 /// The member responds at once and reloads later.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The time that a member needs to reload a configuration that it has read, and to find what is pending.
+pub const RELOAD_TIME: Duration = Duration::from_secs(1);
 
 pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let Selection { clusters, members } = choose_by_role(ctx, args).await?;
     let question = format!("Are you sure you want to reload members {}?", join_names(&members));
     selection::confirm(ctx, args, &question, "Aborted reload").await?;
     let mut outcomes = Outcomes::of("reload");
+    let mut accepted = Vec::new();
     for name in &members {
         let request = Request { method: Method::POST, path: "/reload", body: None, timeout: REQUEST_TIMEOUT };
         let result = ctx.call(clusters.member(name), request).await;
         let Some(response) = outcomes.record(&mut ctx.console, name, result) else { continue };
+        accepted.extend((response.status == 202).then(|| name.clone()));
         match response.status {
             200 => ctx.console.print(format_args!("No changes to apply on member {name}")),
             202 => ctx.console.print(format_args!(
@@ -35,7 +44,70 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
             _ => outcomes.print_failure(&mut ctx.console, name, &response),
         }
     }
-    outcomes.finish()
+    outcomes.finish()?;
+    if ctx.is_strict() {
+        for (name, member, status) in settled(ctx, &clusters, &accepted).await? {
+            for cause in rejection(ctx, &member).await.into_iter().chain(status.pending_configuration.into_values()) {
+                ctx.fail_if_strict(format!("The reload of {name} has failed: {cause}"));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Why the agent may still run with its previous file. Patroni does not report that.
+async fn rejection(ctx: &Context, member: &Member) -> Option<String> {
+    member.agent.as_ref()?;
+    let request = Request { method: Method::POST, path: DIAGNOSTICS_PATH, body: None, timeout: 3 * REQUEST_TIMEOUT };
+    match ctx.call(member, request).await {
+        Ok(response) if matches!(response.status, 200 | 501) => {
+            let facts: Value = serde_json::from_slice(&response.body).ok()?;
+            facts["restricted"]["rejected_reload"].as_str().map(str::to_owned)
+        }
+        Ok(response) => Some(format!("it does not report the result (status {})", response.status)),
+        Err(error) => Some(format!("it does not report the result ({error})")),
+    }
+}
+
+/// Each member's key and status after its next HA cycle, in which it takes up a reload or a new configuration.
+pub async fn settled(
+    ctx: &mut Context,
+    clusters: &Clusters,
+    names: &[MemberName],
+) -> Result<Vec<(MemberName, Member, MemberStatus)>, Failure> {
+    let mut last_seen = BTreeMap::new();
+    for name in names {
+        last_seen.insert(name, await_status(ctx, clusters.of(name), name, |_| true).await?.1.dcs_last_seen);
+    }
+    for (name, before) in last_seen {
+        await_status(ctx, clusters.of(name), name, |now| now.dcs_last_seen != before).await?;
+    }
+    follower::delay(RELOAD_TIME).await;
+    let mut settled = Vec::new();
+    for name in names {
+        let (member, status) = await_status(ctx, clusters.of(name), name, |_| true).await?;
+        settled.push((name.clone(), member, status));
+    }
+    Ok(settled)
+}
+
+/// Reads the member's key for each request, because a reload can move its REST API.
+async fn await_status(
+    ctx: &mut Context,
+    named: &NamedCluster,
+    name: &MemberName,
+    is_awaited: impl Fn(&MemberStatus) -> bool,
+) -> Result<(Member, MemberStatus), Failure> {
+    let check = async |ctx: &mut Context, now: NamedCluster| {
+        let member = selection::member(&now.cluster, name)?;
+        Ok(match ctx.status_of(member).await.filter(&is_awaited) {
+            Some(status) => Poll::Done((member.clone(), status)),
+            None => {
+                Poll::Waiting(Failure::Command(format!("{name} has not confirmed that it has read its configuration")))
+            }
+        })
+    };
+    Follower::new(ttl(named) + REQUEST_TIMEOUT).until(ctx, named, check).await
 }
 
 /// `ttl` of the dynamic configuration.

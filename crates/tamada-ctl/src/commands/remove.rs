@@ -21,10 +21,21 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         }
         Err(failure) => return Err(failure),
     };
+    if ctx.console.report.unknown_cluster.take().is_some() && ctx.is_strict() && !has_other_keys(&named) {
+        return Err(Failure::Already(format!("The DCS has no cluster {scope}")));
+    }
     members::show(&mut ctx.console, &named, Format::from_args(args), Columns::AsNeeded);
     confirm(ctx, &named).await?;
     let written = ctx.write(&named, |dcs, timeout| dcs.delete_cluster(timeout)).await?;
     require_done(written, "Removing the cluster")
+}
+
+fn has_other_keys(NamedCluster { cluster, .. }: &NamedCluster) -> bool {
+    cluster.leader.is_some()
+        || cluster.history.is_some()
+        || cluster.sync.is_some()
+        || cluster.roster.is_some()
+        || cluster.secrets.is_some()
 }
 
 async fn lacks_voters(ctx: &mut Context) -> bool {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use hyper::Method;
 use serde_json::{Map, Value};
 use tamada_api::client::Response;
-use tamada_model::{Member, MemberName, units};
+use tamada_model::{Member, MemberName, ScheduledRestart, units};
 
 use crate::cli::{ANY, Args, FORCE, PENDING, PG_VERSION, ROLLING, SCHEDULED, TIMEOUT};
 use crate::clock::{self, When};
@@ -22,8 +22,6 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 /// The shutdown checkpoint may take long on slow disks. This time is added to the start timeout.
 const STOP_TIMEOUT: Duration = Duration::from_secs(900);
 const START_TIMEOUT: Duration = Duration::from_secs(300);
-/// The response of a member that `--pending` or `--pg-version` excludes. It keeps running, so that is not a failure.
-const CONDITIONS_NOT_MET: &str = "restart conditions are not satisfied";
 
 pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     if args.flag(ROLLING) {
@@ -34,7 +32,15 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         chosen = pick_one(chosen);
     }
     let when = ask_when(ctx, args).await?;
-    if when == When::Now && args.flag(PENDING) {
+    if when == When::Now && args.flag(PENDING) && ctx.is_strict() {
+        // Right after `edit-config`, the member keys do not show the pending restart yet.
+        let settled = super::reload::settled(ctx, &clusters, &chosen).await?;
+        chosen = settled
+            .into_iter()
+            .filter(|(_, _, status)| status.pending_restart.is_some())
+            .map(|(name, ..)| name)
+            .collect();
+    } else if when == When::Now && args.flag(PENDING) {
         chosen.retain(|name| clusters.member(name).pending_restart);
     }
     confirm(ctx, args, &chosen, &when).await?;
@@ -42,8 +48,28 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     if when != When::Now && chosen.iter().any(|name| clusters.of(name).mode().pause) {
         return Err(Failure::command("Can't schedule restart in the paused state"));
     }
+    if ctx.is_strict() {
+        chosen.retain(|name| !is_scheduled(clusters.member(name), args, &when, &version));
+        if chosen.is_empty() {
+            return Err(Failure::Already("No member needs another restart".to_owned()));
+        }
+    }
     let body = body(args, &when, version);
     restart_each(ctx, args, &clusters, &chosen, &body).await
+}
+
+/// Whether the member has this very restart scheduled.
+fn is_scheduled(member: &Member, args: &Args, when: &When, version: &str) -> bool {
+    let (When::At(moment), Some(ScheduledRestart { schedule, conditions, .. })) = (when, &member.scheduled_restart)
+    else {
+        return false;
+    };
+    let timeout = args.text(TIMEOUT).and_then(|text| units::integer(text, Some("s")));
+    schedule.at == moment.schedule().at
+        && conditions.role.is_none()
+        && conditions.postgres_version.as_deref().unwrap_or_default() == version
+        && conditions.restart_pending.is_some() == args.flag(PENDING)
+        && conditions.timeout_seconds.map(i128::from) == timeout.map(i128::from)
 }
 
 /// The clock's microseconds are random enough for this.
@@ -155,10 +181,16 @@ async fn restart_each(
                     ctx.console.print(format_args!("Success: restart on member {name}"));
                     for warning in outcome::warnings(response) {
                         ctx.console.print_error(&format!("Warning: {name}: {warning}"));
+                        ctx.fail_if_strict(format!("{name}: {warning}"));
                     }
                 }
                 202 => ctx.console.print(format_args!("Success: restart scheduled on member {name}")),
-                409 => ctx.console.print(format_args!("Failed: another restart is already scheduled on member {name}")),
+                409 => ctx
+                    .console
+                    .print_failure(format_args!("Failed: another restart is already scheduled on member {name}")),
+                _ if outcome::is_skipped(response) && (ctx.is_strict() || ctx.console.report.is_json) => {
+                    ctx.console.print(format_args!("Member {name} needs no restart"));
+                }
                 _ => outcomes.print_failure(&mut ctx.console, name, response),
             }
         }
@@ -178,7 +210,7 @@ async fn restart_each(
 }
 
 fn restarted_or_skipped(response: &Response) -> bool {
-    matches!(response.status, 200 | 202) || response.text() == CONDITIONS_NOT_MET
+    matches!(response.status, 200 | 202) || outcome::is_skipped(response)
 }
 
 /// Cancels the old schedule before a new one is set. Prints only failures.

@@ -8,8 +8,13 @@ use tamada_config::yaml;
 use crate::cli::{Args, CLUSTER, EFFECTIVE};
 use crate::context::Context;
 use crate::failure::Failure;
+use crate::format::Format;
 
 pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
+    let format = Format::from_args(args);
+    if format == Format::Tsv && !args.flag(EFFECTIVE) {
+        return Err(Failure::Usage("error: '--format tsv' needs '--effective'".to_owned()));
+    }
     let group = ctx.group_or_own(args);
     let scope = ctx.scope(args.text(CLUSTER))?;
     let named = ctx.read(&scope, group).await?;
@@ -17,8 +22,11 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         return effective::show(ctx, args, &named).await;
     }
     crate::formation::note_missing_group(ctx, &named);
-    if let Some(config) = named.cluster.config {
-        ctx.console.print(yaml::dump(&Value::Object((*config.value).clone())));
+    let config = named.cluster.config.map(|config| Value::Object((*config.value).clone()));
+    if format == Format::Json {
+        ctx.console.print(tamada_wire::json::spaced(&config.unwrap_or_default()));
+    } else if let Some(config) = config {
+        ctx.console.print(yaml::dump(&config));
     }
     Ok(())
 }

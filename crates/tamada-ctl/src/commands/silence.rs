@@ -26,7 +26,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let text = match until {
         Some(at) => format!("{code} is silenced until {} UTC", ZonedTime::utc(at).format("%Y-%m-%d %H:%M:%S")),
         None if list.is_silenced(kind, now) => format!("the silence of {code} is lifted"),
-        None => return Err(Failure::Command(format!("{code} is not silenced"))),
+        None => return Err(Failure::Already(format!("{code} is not silenced"))),
     };
     // A silence without a time has expired, so the leader records and sends its end.
     let id = format!("{}-{:x}", Kind::Silenced, now.micros());
@@ -54,7 +54,9 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     if !is_stored {
         return Err(Failure::Command(format!("No member has stored the change\n{}", failures.join("\n"))));
     }
-    [text].iter().chain(&failures).for_each(|line| ctx.console.print(line));
+    ctx.console.report.note_change(true);
+    ctx.console.print(text);
+    failures.iter().for_each(|line| ctx.console.print_failure(line));
     Ok(())
 }
 

@@ -4,6 +4,7 @@
 //! request gets no response, the failover key is written to the DCS directly.
 
 pub(super) mod equivalence;
+mod goal;
 mod potential_loss;
 
 use std::time::Duration;
@@ -66,9 +67,35 @@ struct Plan {
     when: When,
 }
 
+impl Plan {
+    /// As the `failover` key has it.
+    fn key(&self) -> FailoverRequest {
+        let scheduled_at = match &self.when {
+            When::Now => None,
+            When::At(moment) => Some(moment.schedule()),
+        };
+        FailoverRequest {
+            leader: self.leader.clone(),
+            candidate: self.candidate.clone(),
+            site: self.site.clone(),
+            scheduled_at,
+        }
+    }
+}
+
 pub async fn run(ctx: &mut Context, args: &Args, action: Action) -> Result<(), Failure> {
     let named = read_group(ctx, args).await?;
+    ctx.console.report.set("leader", named.cluster.leader_name().map(MemberName::as_str));
+    if ctx.is_strict() {
+        goal::end_if_reached(ctx, args, &named).await?;
+    }
     let plan = make_plan(ctx, args, &named, action).await?;
+    if ctx.is_strict()
+        && plan.when != When::Now
+        && named.cluster.failover.as_ref().is_some_and(|key| key.value == plan.key())
+    {
+        return Err(Failure::Already("This switchover is already scheduled".to_owned()));
+    }
     confirm(ctx, args, &named, &plan).await?;
     execute(ctx, &named, &plan).await
 }
@@ -77,7 +104,7 @@ pub async fn run(ctx: &mut Context, args: &Args, action: Action) -> Result<(), F
 async fn read_group(ctx: &mut Context, args: &Args) -> Result<NamedCluster, Failure> {
     let scope = ctx.scope(args.text(CLUSTER))?;
     let mut groups = formation::read(ctx, args, &scope).await?;
-    ctx.console.print("Current cluster topology");
+    ctx.console.print_table("Current cluster topology");
     members::show_groups(ctx, args, &groups, Format::Pretty, Columns::AsNeeded);
     if ctx.covers_all_groups(args) && !args.flag(FORCE) {
         let group = ctx.console.prompt_number("Citus group").await?;
@@ -301,20 +328,32 @@ async fn confirm(ctx: &mut Context, args: &Args, named: &NamedCluster, plan: &Pl
 
 async fn execute(ctx: &mut Context, named: &NamedCluster, plan: &Plan) -> Result<(), Failure> {
     ctx.console.flush();
+    let confirms = ctx.is_strict() && plan.when == When::Now;
     match request(ctx, named, plan).await {
         Ok(response) if response.status == 200 || response.status == 202 => {
             ctx.console.print(format_args!("{} {}", clock::precise_timestamp(), response.text()));
         }
         Ok(response) => {
-            let Some(leader) = await_slow_handover(ctx, named, &response).await else {
+            if let Some(leader) = await_slow_handover(ctx, named, &response).await {
+                ctx.console.print(format_args!("{} {}", clock::precise_timestamp(), success(plan, &leader)));
+            } else if confirms && is_unknown(&response) {
+                ctx.console.print(response.text());
+            } else {
                 print_refusal(ctx, plan.action, &response);
                 return Ok(());
-            };
-            ctx.console.print(format_args!("{} {}", clock::precise_timestamp(), success(plan, &leader)));
+            }
         }
         Err(error) => fall_back_to_dcs(ctx, named, plan, error).await?,
     }
+    if confirms {
+        goal::confirm(ctx, named, &plan.key()).await?;
+    }
     let now = ctx.read_again(named).await?;
+    let leader = now.cluster.leader_name();
+    ctx.console.report.set("leader", leader.map(MemberName::as_str));
+    if plan.when == When::Now && !leader.is_some_and(|name| goal::accepts(&plan.key(), name, &now.cluster)) {
+        ctx.fail_if_strict("The cluster does not have the requested leader");
+    }
     members::show(&mut ctx.console, &now, Format::Pretty, Columns::AsNeeded);
     Ok(())
 }
@@ -353,12 +392,15 @@ fn success(plan: &Plan, leader: &MemberName) -> String {
     }
 }
 
+/// Patroni and older members say it only in the body.
+fn is_unknown(response: &Response) -> bool {
+    crate::outcome::is_indeterminate(response) || response.text().contains(tamada_api::STATUS_UNKNOWN)
+}
+
 fn print_refusal(ctx: &mut Context, action: Action, response: &Response) {
     let body = response.text();
-    // Patroni and older members say it only in the body.
-    let is_unknown = crate::outcome::is_indeterminate(response) || body.contains(tamada_api::STATUS_UNKNOWN);
-    let outcome = if is_unknown { "result unknown" } else { "failed" };
-    ctx.console.print(format_args!("{} {outcome}, details: {}, {body}", action.title(), response.status));
+    let outcome = if is_unknown(response) { "result unknown" } else { "failed" };
+    ctx.console.print_failure(format_args!("{} {outcome}, details: {}, {body}", action.title(), response.status));
     crate::outcome::print_causes(&mut ctx.console, response);
 }
 
@@ -414,16 +456,7 @@ async fn fall_back_to_dcs(
         "{} Could not {action} using Patroni api, falling back to DCS",
         clock::precise_timestamp()
     ));
-    let scheduled_at = match &plan.when {
-        When::Now => None,
-        When::At(moment) => Some(moment.schedule()),
-    };
-    let request = FailoverRequest {
-        leader: plan.leader.clone(),
-        candidate: plan.candidate.clone(),
-        site: plan.site.clone(),
-        scheduled_at,
-    };
+    let request = plan.key();
     let written =
         ctx.write(named, |dcs, timeout| Box::pin(async move { dcs.set_failover(&request, None, timeout).await }));
     require_done(written.await?, plan.action.title())

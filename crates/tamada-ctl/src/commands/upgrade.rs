@@ -8,8 +8,8 @@ mod plan;
 
 use serde_json::{Value, json};
 use tamada_diagnose::upgrade::{headline, unfinished};
-use tamada_model::{Action, FollowUp, MemberName, Operation, Upgrade, UpgradePhase, UpgradePlan};
-use tamada_wire::keys::parse_upgrade;
+use tamada_model::{Action, Cluster, FollowUp, MemberName, Operation, Upgrade, UpgradePhase, UpgradePlan};
+use tamada_wire::keys::{parse_upgrade, upgrade_object};
 
 use super::operation::{Endpoint, get, until_members_run};
 use crate::claim;
@@ -29,24 +29,66 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let scope = ctx.scope(args.text(CLUSTER))?;
     formation::refuse(ctx, args, tamada_model::citus::NO_UPGRADE)?;
     let named = ctx.read(&scope, None).await?;
+    let outcome = act(ctx, args, &named).await;
+    if (ctx.is_strict() || ctx.console.report.is_json) && matches!(outcome, Ok(()) | Err(Failure::Already(_))) {
+        let upgrade = ctx.read_again(&named).await?.cluster.upgrade.map(|key| key.value);
+        ctx.console.report.set("upgrade", upgrade.as_ref().map(upgrade_object));
+        if wants_updates(args) && upgrade.as_ref().is_some_and(has_old_extensions) {
+            ctx.fail_if_strict("Not all extensions are updated");
+        }
+    }
+    outcome
+}
+
+fn wants_updates(args: &Args) -> bool {
+    args.flag(UPDATE_EXTENSIONS) && !args.flag(ABORT) && !args.flag(CHECK)
+}
+
+fn has_old_extensions(upgrade: &Upgrade) -> bool {
+    [FollowUp::OldExtensions, FollowUp::ExtensionUpdates].iter().any(|step| upgrade.follow_ups.contains_key(step))
+}
+
+/// Describes the wanted state, if no upgrade is open and the cluster runs in that state.
+async fn reached(ctx: &Context, args: &Args, cluster: &Cluster) -> Option<String> {
+    let phase = cluster.upgrade.as_ref().map(|key| key.value.phase);
+    let leader = cluster.leader_member().filter(|_| unfinished(cluster).is_none())?;
+    let major = ctx.status_of(leader).await?.server_version?.major().to_string();
+    let holds = args.integer(TO).is_some_and(|to| to.to_string() == major)
+        || args.flag(FINALIZE) && phase == Some(UpgradePhase::Finalized)
+        || args.flag(ROLLBACK) && phase == Some(UpgradePhase::RolledBack)
+        || args.flag(ABORT) && matches!(phase, None | Some(UpgradePhase::Checked | UpgradePhase::Aborted));
+    holds.then(|| format!("The cluster runs PostgreSQL {major}, and no upgrade is in progress"))
+}
+
+async fn act(ctx: &mut Context, args: &Args, named: &NamedCluster) -> Result<(), Failure> {
+    if ctx.is_strict()
+        && let Some(state) = reached(ctx, args, &named.cluster).await
+    {
+        return match &named.cluster.upgrade {
+            Some(key) if wants_updates(args) && has_old_extensions(&key.value) => {
+                update_extensions(ctx, args, named, &key.value).await
+            }
+            Some(_) | None => Err(Failure::Already(state)),
+        };
+    }
     if let Some(to) = args.integer(TO) {
-        return start(ctx, args, &named, to).await;
+        return start(ctx, args, named, to).await;
     }
     let action = [ABORT, ROLLBACK, FINALIZE].into_iter().find(|action| args.flag(action));
     match (named.cluster.upgrade.as_ref().map(|key| &key.value), action) {
-        (Some(upgrade), _) if args.flag(UPDATE_EXTENSIONS) => update_extensions(ctx, args, &named, upgrade).await,
+        (Some(upgrade), _) if args.flag(UPDATE_EXTENSIONS) => update_extensions(ctx, args, named, upgrade).await,
         (Some(upgrade), Some(action)) => {
-            change(ctx, args, &named, upgrade, action).await?;
+            change(ctx, args, named, upgrade, action).await?;
             if action == FINALIZE {
-                warn_of_debian_clusters(ctx, &named).await;
+                warn_of_debian_clusters(ctx, named).await;
             }
             Ok(())
         }
-        (Some(upgrade), None) => show(ctx, &named, upgrade).await,
+        (Some(upgrade), None) => show(ctx, named, upgrade).await,
         (None, Some(_)) => Err(Failure::command("No upgrade has been requested")),
         (None, None) if args.flag(UPDATE_EXTENSIONS) => Err(Failure::command("No upgrade has been requested")),
         (None, None) => {
-            let command = command(ctx, &named);
+            let command = command(ctx, named);
             ctx.console
                 .print(format_args!("No upgrade has been requested; begin with: {command} --to VERSION --check"));
             Ok(())

@@ -17,6 +17,7 @@ mod mixed_repository;
 pub mod pooler;
 mod restore;
 mod restored_roles;
+mod scripts;
 mod sites;
 mod standby_slots;
 mod store;

@@ -9,7 +9,7 @@ use tamada_model::Document;
 use crate::failure::Failure;
 
 /// A key path in the configuration and its new value. `null` removes the key.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Setting {
     path: Vec<String>,
     value: Value,

@@ -102,7 +102,9 @@ impl Migration<'_> {
         });
         runtime.shutdown_background();
         outcome.map_err(|failure| match failure {
-            Failure::Usage(message) | Failure::Command(message) => MigrationRefused(message),
+            Failure::Usage(message) | Failure::Already(message) | Failure::Command(message) => {
+                MigrationRefused(message)
+            }
             Failure::Reported | Failure::Critical | Failure::Aborted => MigrationRefused("aborted".to_owned()),
         })
     }

@@ -132,7 +132,8 @@ pub fn find(named: &NamedCluster, nodes: &[Node], word: &str) -> Result<Target, 
             let hint = (!known.is_empty()).then(|| format!("the members are: {}", known.join(", ")));
             let has_unnamed = nodes.iter().any(|node| known.contains(&node.address.as_str()));
             let by_address = has_unnamed.then(|| "for a witness without a name, give its address".to_owned());
-            let failure = Failure::Command(format!("Cluster {} has no member {word:?}", named.scope));
+            let kind = if has_unnamed { Failure::Command } else { Failure::Already };
+            let failure = kind(format!("Cluster {} has no member {word:?}", named.scope));
             return Err(failure.with_hints(hint.into_iter().chain(by_address)));
         }
         (several, _) => {

@@ -49,7 +49,8 @@ pub async fn restore(ctx: &mut Context, args: &Args, named: &NamedCluster) -> Re
         return follow(ctx, named, *host).await;
     }
     // A repeated command finds its copy, even if the leader has changed.
-    let host = match copies.first().filter(|(_, copy)| !copy.has_failed()) {
+    let existing = copies.first().filter(|(_, copy)| !copy.has_failed());
+    let host = match existing {
         Some((host, _)) => *host,
         None => chosen_member(args, named)?,
     };
@@ -57,6 +58,9 @@ pub async fn restore(ctx: &mut Context, args: &Args, named: &NamedCluster) -> Re
         archive_last_wal(ctx, named).await;
     }
     let copy = post(ctx, host, &request, REQUEST_TIMEOUT).await?;
+    if existing.is_some() {
+        ctx.console.report.changed.set(false);
+    }
     let CopyStatus { target, set, timeline, size, directory, .. } = copy.ok_or_else(|| gone(host))?;
     ctx.console.print(format_args!(
         "{} restores backup {set} ({}) into {directory}, and replays timeline {timeline} up to {target}.",

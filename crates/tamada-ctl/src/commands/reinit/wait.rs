@@ -104,8 +104,9 @@ pub async fn until_finished(
                         completed += 1;
                     }
                     Progress::Failed(reason) => {
-                        ctx.console
-                            .print(format_args!("Failed: reinitialize for member {name}, {reason}; see its log"));
+                        ctx.console.print_failure(format_args!(
+                            "Failed: reinitialize for member {name}, {reason}; see its log"
+                        ));
                     }
                     Progress::Unresponsive => {
                         return Err(Failure::Command(format!(

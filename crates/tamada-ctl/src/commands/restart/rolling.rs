@@ -21,7 +21,7 @@ use tamada_wire::rest::MemberStatus;
 use crate::claim;
 use crate::cli::{ALL, Args, TIMEOUT};
 use crate::commands::operation::left_behind;
-use crate::commands::reload::loop_wait;
+use crate::commands::reload::{RELOAD_TIME, loop_wait};
 use crate::commands::switchover;
 use crate::context::{Context, Request};
 use crate::failure::Failure;
@@ -31,9 +31,6 @@ use crate::members::{self, Columns, NamedCluster};
 use crate::outcome::{describe_call_error, warnings};
 use crate::selection::{self, Selection};
 use plan::{Pass, Pending, Step};
-
-/// The time that a member needs to reload a configuration that it has read, and to find what is pending.
-const RELOAD_TIME: Duration = Duration::from_secs(1);
 
 /// `primary_start_timeout` may be 0, to fail over at once after a crash.
 const MIN_TIMEOUT: Duration = Duration::from_secs(60);
@@ -104,6 +101,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     for name in rolling.before.keys().filter(|name| !pending.contains_key(*name)) {
         if rolling.status(ctx, name).await.is_ok_and(|status| status.pending_restart.is_some()) {
             ctx.console.print_error(&format!("Warning: {name} needs a restart too by now; run the command again"));
+            ctx.fail_if_strict(format!("{name} still needs a restart"));
         }
     }
     ctx.console.print(format_args!("Success: {success}"));
@@ -156,7 +154,7 @@ fn refusal(name: &MemberName, response: &Response) -> String {
 
 fn reason(failure: Failure) -> String {
     match failure {
-        Failure::Command(reason) | Failure::Usage(reason) => reason,
+        Failure::Command(reason) | Failure::Already(reason) | Failure::Usage(reason) => reason,
         Failure::Reported | Failure::Critical | Failure::Aborted => "the DCS could not be read".to_owned(),
     }
 }

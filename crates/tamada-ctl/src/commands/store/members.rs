@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tamada_diagnose::store::NodeStatuses;
-use tamada_raft::{MemberChange, MemberStatus};
+use tamada_raft::{MemberChange, MemberStatus, StoreError};
 
 use super::status::show;
 use crate::cli::{ADDRESS, Args, FORCE};
@@ -20,18 +20,34 @@ const NO_VOTER_HINT: &str = "for a member that runs no voter, first run `tamadac
 
 pub async fn add(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let nodes = ctx.store_with_majority().await?;
-    change(ctx, &nodes, MemberChange::Add { address: address(args) }).await
+    let address = address(args);
+    if ctx.is_strict() && (is_invited(&nodes, &address) || members(&nodes).iter().any(|node| node.address == address)) {
+        return Err(Failure::Already(format!("{address} was added already")));
+    }
+    change(ctx, &nodes, MemberChange::Add { address }).await
 }
 
 pub async fn promote(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let nodes = ctx.store_with_majority().await?;
     let address = node_address(&nodes, args).map_err(|failure| failure.with_hints([NO_VOTER_HINT.to_owned()]))?;
+    if ctx.is_strict() && members(&nodes).iter().any(|node| node.address == address && node.voter) {
+        return Err(Failure::Already(format!("{address} is a voter already")));
+    }
     change(ctx, &nodes, MemberChange::Promote { address }).await
 }
 
 /// Shows the nodes and asks for confirmation, because the Raft cluster tolerates fewer failures afterwards.
 pub async fn remove(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let nodes = ctx.store_with_majority().await?;
+    let given = address(args);
+    let may_be_meant = |node: &MemberStatus| {
+        node.address == given
+            || node.address.starts_with(&format!("{given}:"))
+            || node.name.as_ref().map_or(!given.contains(':'), |name| name.to_lowercase() == given)
+    };
+    if ctx.is_strict() && !members(&nodes).iter().any(may_be_meant) && !is_invited(&nodes, &given) {
+        return Err(Failure::Already(format!("{given} is not a member of the store")));
+    }
     let address = node_address(&nodes, args)?;
     if !args.flag(FORCE) {
         show(ctx, &nodes, Format::Pretty);
@@ -45,7 +61,9 @@ pub async fn remove(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
 
 async fn change(ctx: &mut Context, nodes: &NodeStatuses, change: MemberChange) -> Result<(), Failure> {
     let client = nodes.client().ok_or_else(|| store::failure(nodes))?;
-    let done = client.change(change, CHANGE_TIMEOUT).await.map_err(|error| Failure::Command(error.to_string()))?;
+    let request = client.change(change, CHANGE_TIMEOUT);
+    let result = ctx.console.report.during(request, |result| !matches!(result, Err(StoreError::Refused(_)))).await;
+    let done = result.map_err(|error| Failure::Command(error.to_string()))?;
     ctx.console.print(done);
     Ok(())
 }
@@ -55,9 +73,16 @@ fn address(args: &Args) -> String {
     args.text(ADDRESS).unwrap_or_default().trim().to_lowercase()
 }
 
+fn members(nodes: &NodeStatuses) -> &[MemberStatus] {
+    nodes.of_majority().map_or(&[][..], |status| &status.members)
+}
+
+fn is_invited(nodes: &NodeStatuses, address: &str) -> bool {
+    nodes.of_majority().is_some_and(|status| status.invited.iter().any(|invited| invited == address))
+}
+
 fn node_address(nodes: &NodeStatuses, args: &Args) -> Result<String, Failure> {
-    let members = nodes.of_majority().map_or(&[][..], |status| &status.members);
-    resolve(members, &address(args)).map_err(Failure::Command)
+    resolve(members(nodes), &address(args)).map_err(Failure::Command)
 }
 
 /// The address of the node with this name or address. Clusters that share the store may use the same name.

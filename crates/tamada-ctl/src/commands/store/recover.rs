@@ -26,6 +26,7 @@ pub async fn recover(ctx: &mut Context, _: &Args) -> Result<(), Failure> {
     let unreachable = check_majority_is_lost(&raft).await?;
     explain(ctx, &voter, &unreachable);
     confirm(ctx, &voter).await?;
+    ctx.console.report.note_change(true);
     let RaftVoter { data_dir, self_addr, .. } = voter;
     let recovered = tokio::task::spawn_blocking(move || {
         let recover = || tamada_raft::recover(&data_dir, &self_addr).map_err(|error| error.to_string());

@@ -1,0 +1,57 @@
+//! With `--strict`, the leader at the end decides whether a switchover or failover has succeeded.
+
+use tamada_model::{Cluster, FailoverRequest, MemberName, Site, State};
+
+use crate::cli::{Args, CANDIDATE, LEADER, SITE};
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::follower::{Follower, Poll};
+use crate::members::NamedCluster;
+
+/// Ends the command if its options ask for the present leader.
+pub async fn end_if_reached(ctx: &mut Context, args: &Args, named: &NamedCluster) -> Result<(), Failure> {
+    let [leader, candidate] = [LEADER, CANDIDATE].map(|id| args.text(id).map(MemberName::new));
+    let goal = FailoverRequest { leader, candidate, site: args.text(SITE).and_then(Site::new), scheduled_at: None };
+    let cluster = &named.cluster;
+    // A misspelt name never leads, and the script would go on to reboot the primary.
+    let is_known =
+        |name: &MemberName| cluster.has_member(name) || cluster.absent_members().any(|slot| name.slot_name() == slot);
+    if let Some(name) = goal.leader.as_ref().filter(|name| !is_known(name)) {
+        return Err(Failure::Command(format!("Cluster {} has no member {name}", named.scope)));
+    }
+    if goal == FailoverRequest::default() || !cluster.leader_name().is_some_and(|name| accepts(&goal, name, cluster)) {
+        return Ok(());
+    }
+    let leader = confirm(ctx, named, &goal).await?;
+    Err(Failure::Already(format!("Member {leader} is already the leader of cluster {}", named.scope)))
+}
+
+pub fn accepts(goal: &FailoverRequest, leader: &MemberName, cluster: &Cluster) -> bool {
+    goal.leader.as_ref() != Some(leader) && goal.is_for(leader, cluster)
+}
+
+/// Waits until a leader runs and no request is about to replace it. Fails unless it is the wanted one.
+pub async fn confirm(ctx: &mut Context, named: &NamedCluster, goal: &FailoverRequest) -> Result<MemberName, Failure> {
+    let hint = format!("see: {} why {}", ctx.prog, named.scope);
+    let failure = |cause: &str| Failure::command(cause).with_hints([hint.clone()]);
+    let check = async |ctx: &mut Context, NamedCluster { cluster, .. }| {
+        ctx.console.report.set("leader", cluster.leader_name().map(MemberName::as_str));
+        if cluster.failover.as_ref().is_some_and(|key| key.value.scheduled_at.is_none()) {
+            return Ok(Poll::Waiting(failure(
+                "A request for another leader is still in the DCS, and may take effect later",
+            )));
+        }
+        let Some((name, member)) = cluster.running_leader().zip(cluster.leader_member()) else {
+            return Ok(Poll::Waiting(failure("The cluster has no running leader")));
+        };
+        if !accepts(goal, name, &cluster) {
+            return Err(failure(&format!("The leader is {name}, which is not what was requested")));
+        }
+        // The keys of a lost leader stay until they expire.
+        Ok(match ctx.status_of(member).await.is_some_and(|status| status.is(State::Running)) {
+            true => Poll::Done(name.clone()),
+            false => Poll::Waiting(failure(&format!("The leader {name} does not confirm that PostgreSQL runs"))),
+        })
+    };
+    Follower::new(super::request_timeout(named)).until(ctx, named, check).await
+}
