@@ -3,7 +3,6 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::io;
-use std::pin::pin;
 use std::process::{ExitStatus, Stdio};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -223,15 +222,6 @@ impl Context {
         Ok((NamedCluster { scope: scope.to_owned(), group, cluster }, warned))
     }
 
-    /// Whether this is the configured cluster, or one that the DCS shows. An error is left to the command's own read.
-    pub async fn has_cluster(&mut self, scope: &str, group: Option<i64>) -> bool {
-        if self.setup.scope().as_deref() == Some(scope) {
-            return true;
-        }
-        let Ok(dcs) = self.dcs(scope, group) else { return false };
-        dcs.read(DCS_TIMEOUT).await.is_ok_and(|cluster| !is_unknown(&cluster))
-    }
-
     /// A misspelt name, Kubernetes namespace or label reads as an empty cluster, which is not an error for patronictl.
     pub fn check_cluster_name(&mut self, scope: &str, cluster: &Cluster) {
         self.console.report.unknown_cluster = is_unknown(cluster).then(|| scope.to_owned());
@@ -385,7 +375,7 @@ impl Context {
     /// Sends a request to the member's REST API.
     pub async fn call(&self, member: &Member, request: Request<'_>) -> Result<Response, CallError> {
         let is_change = asks_for_change(&request);
-        let response = self.ready_client()?.call_member(member, request);
+        let response = Box::pin(self.ready_client()?.call_member(member, request));
         if is_change { self.console.report.during(response, may_have_acted).await } else { response.await }
     }
 
@@ -403,7 +393,7 @@ impl Context {
         request: Request<'_>,
     ) -> Result<Response, CallError> {
         let client = self.ready_client()?.clone();
-        let mut response = pin!(client.call_member(member, request));
+        let mut response = Box::pin(client.call_member(member, request));
         let early = Deadline::after(SLOW_RESPONSE).limit(&mut response);
         if let Some(result) =
             self.console.report.during(early, |early| early.as_ref().is_some_and(may_have_acted)).await

@@ -11,6 +11,7 @@ mod console;
 mod context;
 mod env;
 mod failure;
+mod first_word;
 mod follower;
 mod format;
 mod formation;
@@ -80,16 +81,20 @@ async fn execute(words: &[String], prog: &str, env: Env, mut console: Console) -
         }
     };
     console.report.is_json = invocation.prints_report();
-    let Invocation { command, args } = invocation;
-    console.report.is_strict = args.flag(cli::STRICT);
-    let setup = match Setup::load(&args, &env) {
+    console.report.is_strict = invocation.args.flag(cli::STRICT);
+    let setup = match Setup::load(&invocation.args, &env) {
         Ok(setup) => setup,
         Err(failure) => return finish(&mut console, Err(failure)),
     };
     let child_has_terminal = ChildHasTerminal::default();
     let mut ctx = Context::new(prog, console, env, setup, child_has_terminal.clone());
+    let run = async {
+        let Invocation { command, args } = first_word::resolve(&mut ctx, invocation).await?;
+        // The future holds the state of the largest command, which is too much to move about on the stack.
+        Box::pin(commands::run(&mut ctx, &command, &args)).await
+    };
     let outcome = tokio::select! {
-        outcome = commands::run(&mut ctx, &command, &args) => outcome,
+        outcome = run => outcome,
         () = interrupted(&child_has_terminal) => Err(Failure::Aborted),
     };
     let outcome = outcome.map_err(|failure| match failure {

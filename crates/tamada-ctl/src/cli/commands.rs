@@ -109,8 +109,10 @@ pub fn definition(prog: &str) -> Command {
     ]
     .concat();
     commands.sort_by(|a, b| a.get_name().cmp(b.get_name()));
+    let overview = super::overview::template(&commands, prog);
     let mut root = group_of("tamadactl", "Inspect and manage PostgreSQL clusters", commands)
         .mut_subcommands(with_report)
+        .help_template(overview)
         .bin_name(prog)
         .no_binary_name(true)
         .args_override_self(true)
@@ -225,12 +227,14 @@ fn backups_verbs() -> Vec<Command> {
 }
 
 fn member_actions(prog: &str) -> Vec<Command> {
-    let selection = || [required_cluster(), members(), group(), force()];
+    let selection = || [required_cluster().help("The cluster; optional before members"), members(), group(), force()];
     vec![
         command("reload", "Make members read their configuration again", selection()).arg(role()),
         command("restart", "Restart PostgreSQL on members, now or at a scheduled time", selection())
             .mut_arg(CLUSTER, |_| {
-                cluster().required_unless_present(ROLLING).help("The cluster; optional with --rolling")
+                cluster()
+                    .required_unless_present(ROLLING)
+                    .help("The cluster; optional before members, and with --rolling")
             })
             .args([
                 role(),

@@ -2,6 +2,7 @@
 
 mod commands;
 mod drivers;
+mod overview;
 #[cfg(test)]
 mod reference;
 mod suggest;
@@ -10,7 +11,7 @@ use std::collections::BTreeMap;
 use std::ffi::OsStr;
 
 use clap::builder::{PossibleValue, TypedValueParser};
-use clap::error::ErrorKind;
+use clap::error::{ContextKind, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, Command};
 
@@ -40,6 +41,11 @@ impl Args {
     /// For a command that runs another one.
     pub fn with_flag(mut self, id: &str) -> Self {
         self.0.insert(id.to_owned(), Vec::new());
+        self
+    }
+
+    pub fn with_texts(mut self, id: &str, texts: Vec<String>) -> Self {
+        self.0.insert(id.to_owned(), texts);
         self
     }
 
@@ -74,7 +80,24 @@ pub fn parse(prog: &str, words: &[String]) -> Result<Invocation, clap::Error> {
     let words = without_separator_before_command(&definition(prog), words);
     parse_exactly(prog, &words)
         .or_else(|error| with_verb_as_cluster(&words).and_then(|words| parse_exactly(prog, &words).ok()).ok_or(error))
+        .or_else(|error| with_help_as_option(&error, &words).map_or(Err(error), |words| parse_exactly(prog, &words)))
         .map_err(|error| suggest::for_mistake(suggest::safely(error, prog), &words))
+}
+
+/// `help hba add` and `hba help add` mean `hba add --help`. clap's own `help` would hide a cluster of that name.
+fn with_help_as_option(error: &clap::Error, words: &[String]) -> Option<Vec<String>> {
+    error.get(ContextKind::InvalidSubcommand).filter(|word| word.to_string() == "help")?;
+    // Without options, no word can take `--help` for its value and so let the command run.
+    let at = words.iter().position(|word| word == "help")?;
+    let path = words[at + 1..].iter().take_while(|word| !word.starts_with('-')).filter(|word| *word != "help");
+    Some(words[..at].iter().chain(path).cloned().chain(["--help".to_owned()]).collect())
+}
+
+/// Whether a command, such as `hba add`, has this argument or option.
+pub fn takes(command: &str, id: &str) -> bool {
+    let root = definition("tamadactl");
+    let found = command.split(' ').try_fold(&root, |parent, name| parent.find_subcommand(name));
+    found.is_some_and(|command| command.get_arguments().any(|arg| arg.get_id() == id))
 }
 
 /// Whether an invalid command line was meant to print the JSON object.

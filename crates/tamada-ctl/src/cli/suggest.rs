@@ -49,6 +49,12 @@ pub fn for_mistake(mut error: clap::Error, words: &[String]) -> clap::Error {
         "set notify.command in each member's file, and reload; a program cannot be set through the DCS"
     } else if error.get(ContextKind::InvalidSubcommand).is_some_and(|word| word.to_string() == "free-space") {
         "on the host whose disk is full, run: sudo -u postgres tamada free-space"
+    } else if error.get(ContextKind::InvalidSubcommand).is_some_and(|word| word.to_string() == "init")
+        || has(["member", "add"])
+    {
+        "'tamada init' creates a cluster, and 'tamada init add' adds a host to it"
+    } else if has(["member", "list"]) {
+        "the command 'list' shows the members"
     } else {
         return error;
     };

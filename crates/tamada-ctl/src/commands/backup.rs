@@ -8,7 +8,7 @@ use tamada_diagnose::{NamedCluster, backups as text};
 use tamada_model::{Action, Cluster, MemberName};
 use tamada_wire::backup_tasks::{BackupTasks, Outcome, Reason, Request, Task};
 
-use crate::cli::{Args, BACKUPS_VERBS, CANCEL, CLUSTER, MEMBER, TYPE};
+use crate::cli::{Args, CANCEL, CLUSTER, MEMBER, TYPE};
 use crate::clock;
 use crate::context::{Context, update_failure};
 use crate::failure::Failure;
@@ -18,12 +18,6 @@ use crate::follower::{Follower, Poll};
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
-    if let Some(verb) = args.text(CLUSTER).filter(|name| BACKUPS_VERBS.contains(name))
-        && !ctx.has_cluster(verb, ctx.group_or_own(args)).await
-    {
-        return Err(Failure::Command(format!("No cluster named {verb} was found"))
-            .with_hints([format!("did you mean: {} backups {verb}", ctx.prog)]));
-    }
     run_or_cancel(ctx, args, args.text(TYPE).and_then(Task::parse).unwrap_or(Task::Full)).await
 }
 

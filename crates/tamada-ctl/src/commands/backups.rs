@@ -11,7 +11,7 @@ use tamada_wire::backups::{catalog_json, parse_catalog};
 use tamada_wire::json;
 use tamada_wire::rest::MemberStatus;
 
-use crate::cli::{Args, CANCEL, CLUSTER, COPY, FORCE, MEMBER, NEW, REPO, S3_KEY, TAKE_OVER};
+use crate::cli::{Args, CLUSTER, MEMBER};
 use crate::context::{Context, Request};
 use crate::failure::Failure;
 use crate::format::{EmptyCells, Format, Sheet};
@@ -23,17 +23,7 @@ const FOREIGN: &str = "another cluster's";
 
 pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let scope = ctx.scope(args.text(CLUSTER))?;
-    list(ctx, args, &scope).await
-}
-
-/// In release 0.2.0 the word after `backups` was always a cluster's name, and it still is if that cluster exists.
-pub async fn verb_is_cluster(ctx: &mut Context, args: &Args, verb: &str) -> bool {
-    ![CLUSTER, REPO, S3_KEY, FORCE, CANCEL, TAKE_OVER, COPY, NEW].iter().any(|id| args.flag(id))
-        && ctx.has_cluster(verb, ctx.group_or_own(args)).await
-}
-
-pub async fn list(ctx: &mut Context, args: &Args, scope: &str) -> Result<(), Failure> {
-    let cluster = ctx.read(scope, ctx.group_or_own(args)).await?.cluster;
+    let cluster = ctx.read(&scope, ctx.group_or_own(args)).await?.cluster;
     let (catalog, tasks) = (fetch_from_any(ctx, &cluster, args.text(MEMBER)).await?, BackupTasks::of(&cluster));
     let mut document = catalog_json(&catalog);
     document["tasks"] = Task::ALL.into_iter().map(|task| (task.name(), serde_json::json!(tasks[task]))).collect();

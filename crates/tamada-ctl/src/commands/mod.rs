@@ -68,12 +68,6 @@ fn require_permitted(named: &NamedCluster, action: Action) -> Result<(), Failure
 pub async fn run(ctx: &mut Context, command: &str, args: &Args) -> Result<(), Failure> {
     ctx.console.group = ctx.group_or_own(args);
     ctx.console.prints_data = ["edit-config", "hba list", "password show", "query", "show-config"].contains(&command);
-    if let Some(verb) = command.strip_prefix("backups ")
-        && backups::verb_is_cluster(ctx, args, verb).await
-    {
-        ctx.console.report.is_json = false;
-        return backups::list(ctx, args, verb).await;
-    }
     if FOR_ONE_GROUP.contains(&command) {
         crate::formation::note_single_group(ctx, args);
     }

@@ -53,6 +53,8 @@ fn the_second_run_changes_nothing() {
         assert_eq!(sql(&hosts, 1 - former, "select pg_is_in_recovery()"), "f");
         assert!(!changes(&hosts, &step_down));
         assert!(!changes(&hosts, "tamadactl connect"));
+        assert!(hosts.succeeds(0, "tamadactl why db2").starts_with("Cluster main"));
+        refused(&hosts, "tamadactl remove witness", "tamadactl member remove witness");
     });
 }
 
