@@ -18,10 +18,14 @@ use crate::rows;
 /// Top-level keys that are not copied from the local configuration as they are.
 const DYNAMIC_ONLY: [&str; 5] = ["ttl", "loop_wait", "retry_timeout", "standby_cluster", "postgresql"];
 
+/// The only local values over which the dynamic configuration wins.
+pub const DEFAULT_PARAMETERS: &str = "postgresql.default_parameters";
+
 /// Merges the layers. `dynamic` has valid values only; refused parameters in it are named in the warnings.
 pub fn effective(local: &Document, dynamic: &Document, warnings: &mut Vec<String>) -> Document {
     let mut parameters = Parameters::default();
     controlled::defaults().into_iter().for_each(|(name, value)| set_parameter(&mut parameters, &name, value));
+    take_default_parameters(&mut parameters, local, warnings);
     let mut postgresql = section(dynamic, "postgresql").cloned().unwrap_or_default();
     if let Some(Value::Object(wanted)) = postgresql.shift_remove("parameters") {
         take_dynamic_parameters(&mut parameters, &wanted, warnings);
@@ -43,6 +47,15 @@ fn take_dynamic_backup(dynamic: &Document, result: &mut Document) {
     for row in rows::all().filter(|row| row.is_dynamic() && row.section() == "backup.pgbackrest") {
         if let (None, Some(value)) = (at(result, row.path), at(dynamic, row.path)) {
             set(result, row.path, value.clone());
+        }
+    }
+}
+
+fn take_default_parameters(parameters: &mut Parameters, local: &Document, warnings: &mut Vec<String>) {
+    for (name, value) in section(local, DEFAULT_PARAMETERS).into_iter().flatten() {
+        match controlled::find(name) {
+            None => set_parameter(parameters, name, value.clone()),
+            Some(_) => warnings.push(format!("{DEFAULT_PARAMETERS}.{name} is ignored, it can't depend on the host")),
         }
     }
 }

@@ -304,6 +304,11 @@ impl Walk<'_> {
         let shared = value(&self.layers.dynamic).filter(|_| layer != Layer::Local);
         match (written(self.layers.local.document(), section, key).filter(|_| layer != Layer::Dynamic), shared) {
             (None, Some(_)) => (Origin::Written(Location::Dynamic), None),
+            (None, None)
+                if section == PARAMETERS && written(self.running, effective::DEFAULT_PARAMETERS, key).is_some() =>
+            {
+                (Origin::Derived(effective::DEFAULT_PARAMETERS), None)
+            }
             // With neither, the key has an old name, and the location is that of its section.
             (own, shared) => {
                 let location = self.layers.local.location(&join(section, own.map_or(key, |(name, _)| name)));

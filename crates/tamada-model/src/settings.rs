@@ -220,6 +220,8 @@ pub struct PostgresConfig {
     /// The wanted parameters, as configured. Local values override dynamic ones, except for parameters that must be
     /// equal on all members.
     pub parameters: Document,
+    /// The lower-case names of the `parameters` that have their value from `postgresql.default_parameters`.
+    pub defaulted_parameters: Vec<String>,
     /// Overlays by role class: `primary`, `replica`, `standby_leader`.
     pub role_parameters: BTreeMap<String, Document>,
     pub pg_hba: Option<Vec<String>>,

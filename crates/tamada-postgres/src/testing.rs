@@ -32,6 +32,7 @@ pub(crate) fn config() -> PostgresConfig {
         max_slot_wal_keep_percent: 0,
         use_pg_rewind: false,
         parameters: Document::new(),
+        defaulted_parameters: Vec::new(),
         role_parameters: Default::default(),
         pg_hba: None,
         role_pg_hba: Default::default(),

@@ -73,6 +73,7 @@ pub fn postgres(
         manage_synchronized_standby_slots: settings.manage_synchronized_standby_slots,
         use_pg_rewind: settings.use_pg_rewind,
         parameters: section(effective, key!("postgresql.parameters")).cloned().unwrap_or_default(),
+        defaulted_parameters: defaulted_parameters(effective),
         role_parameters: role_parameters(effective, warnings),
         pg_hba: file_lines(effective, key!("postgresql.pg_hba")),
         role_pg_hba: by_role(|role| file_lines(effective, &format!("postgresql.pg_hba_{role}"))),
@@ -128,6 +129,13 @@ fn home(environment: &Environment) -> PathBuf {
 
 fn by_role<T>(of: impl Fn(&str) -> Option<T>) -> BTreeMap<String, T> {
     ROLES.iter().filter_map(|role| Some(((*role).to_owned(), of(role)?))).collect()
+}
+
+fn defaulted_parameters(effective: &Document) -> Vec<String> {
+    let parameters = section(effective, key!("postgresql.parameters"));
+    let defaults = section(effective, key!("postgresql.default_parameters")).into_iter().flatten();
+    let in_force = defaults.filter(|(name, value)| parameters.and_then(|all| all.get(*name)) == Some(*value));
+    in_force.map(|(name, _)| name.to_ascii_lowercase()).collect()
 }
 
 /// The `parameters_<role>` sections, without the parameters that must be equal on all members.

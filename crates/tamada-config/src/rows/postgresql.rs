@@ -64,6 +64,8 @@ pub(super) const ROWS: &[Row] = table![
     both("postgresql.parameters", Kind::Map),
     /// Directories of PostgreSQL's Unix sockets.
     local("postgresql.parameters.unix_socket_directories", Kind::Text).postgres_restart(),
+    /// This host's values for the parameters that `parameters` leaves out, here and in the dynamic configuration.
+    local("postgresql.default_parameters", Kind::Map),
     /// Overrides of `parameters` on a primary.
     both("postgresql.parameters_primary", Kind::Map),
     /// Overrides of `parameters` on a replica.

@@ -120,3 +120,16 @@ fn no_program_or_path_of_the_backup_comes_from_the_dynamic_configuration() {
     assert_eq!((merged.program.to_str(), merged.config), (Some("pgbackrest"), None));
     assert!(backup("backup: {pgbackrest: {stanza: ../x}}").is_none());
 }
+
+#[test]
+fn a_hosts_default_parameters_yield_to_both_layers() {
+    let defaults = "{shared_buffers: 1GB, work_mem: 1MB, effective_cache_size: 3GB, max_connections: 500}";
+    let text = with_postgresql(&format!("default_parameters: {defaults}\nparameters: {{work_mem: 8MB}}\n"));
+    let dynamic = "postgresql: {parameters: {Shared_Buffers: 2GB}, default_parameters: {jit: off}}\n";
+    let checked = checked_with(&text, Some(dynamic));
+    let names = ["shared_buffers", "Shared_Buffers", "work_mem", "effective_cache_size", "max_connections", "jit"];
+    let values = names.map(|name| checked.postgres.parameters.get(name));
+    assert_eq!(json!(values), json!([null, "2GB", "8MB", "3GB", 100, null]));
+    assert_eq!(checked.postgres.defaulted_parameters, ["effective_cache_size"]);
+    assert!(checked.warnings.iter().any(|warning| warning.contains("default_parameters.max_connections is ignored")));
+}

@@ -106,7 +106,10 @@ impl Postgres {
                 log_pending_restart(&conf.pending_restart, &pending, view);
                 conf.pending_restart = pending;
             }
-            conf.pending.report(Step::Verify, view.problems(&conf.parameters));
+            // A default is meant to be overridden, also by ALTER SYSTEM.
+            let mut chosen = conf.parameters.clone();
+            chosen.retain(|name, _| !config.defaulted_parameters.contains(name));
+            conf.pending.report(Step::Verify, view.problems(&chosen));
             conf.schedule.watch(watched);
             view.ignored_alter_system(&conf.parameters)
         });

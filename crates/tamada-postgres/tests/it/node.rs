@@ -98,6 +98,7 @@ pub fn config(name: &str) -> (PostgresConfig, PathBuf) {
             "max_connections": 50, "wal_keep_size": "64MB", "log_statement": "all", "logging_collector": "on",
             "log_directory": dir.join("log").display().to_string(),
         })),
+        defaulted_parameters: Vec::new(),
         role_parameters: Default::default(),
         pg_hba: None,
         role_pg_hba: Default::default(),
