@@ -34,6 +34,7 @@ use crate::files::Batch;
 use crate::generate::{next_steps, write_host};
 use crate::install::is_own_address;
 use crate::record::{AUTHORITY_DIR, Record};
+use crate::script::{Script, up_to_date};
 use changes::{Changes, Plan};
 pub use error::AdoptError;
 pub use installation::{Installation, major};
@@ -62,7 +63,12 @@ pub struct Adopted {
     replaces_certificate: bool,
 }
 
-pub fn run(mut options: Options, adopt: &AdoptOptions, output: Option<PathBuf>) -> Result<String, Error> {
+pub fn run(
+    mut options: Options,
+    adopt: &AdoptOptions,
+    output: Option<PathBuf>,
+    script: &mut Script,
+) -> Result<String, Error> {
     check_equals_signs(&options.members)?;
     if options.is_strict {
         return Err(AdoptError::Strict.into());
@@ -71,6 +77,9 @@ pub fn run(mut options: Options, adopt: &AdoptOptions, output: Option<PathBuf>) 
     let first = Cluster::new(options.clone(), &[])?.hosts.swap_remove(0);
     if adopt.checks_network && !is_this_host(&first) {
         return Err(AdoptError::OtherHost(first.address).into());
+    }
+    if script.is_strict && !adopt.is_dry_run && is_recorded(&options, adopt, &directory) {
+        return Ok(up_to_date(&directory));
     }
     let server = Server::read(Postmaster::find(adopt.port)?)?;
     let data_dir = crate::cli::absolute_path(&server.postmaster.data_dir.to_string_lossy());
@@ -99,6 +108,7 @@ pub fn run(mut options: Options, adopt: &AdoptOptions, output: Option<PathBuf>) 
     }
     if !is_written {
         write(&cluster, &directory)?;
+        script.has_changed = true;
     }
     Ok(format!(
         "{changes}\nThe cluster's files are in {}, and the server is unchanged. Install the hosts in any order.\n{}\n\
@@ -107,6 +117,14 @@ pub fn run(mut options: Options, adopt: &AdoptOptions, output: Option<PathBuf>) 
         next_steps(cluster.hosts.iter(), &directory),
         directory.join(AUTHORITY_DIR).display(),
     ))
+}
+
+/// It does not read the server, which an agent may have taken over since.
+fn is_recorded(options: &Options, adopt: &AdoptOptions, directory: &Path) -> bool {
+    let Ok(record) = Record::read(directory) else { return false };
+    let (port, adopted) = (adopt.port.unwrap_or(record.options.port), record.options.adopted.clone());
+    adopted.as_ref().is_some_and(|adopted| adopted.replaces_certificate == adopt.replaces_certificate)
+        && Cluster::new(Options { port, adopted, ..options.clone() }, &[]).is_ok_and(|cluster| record.is_of(&cluster))
 }
 
 fn is_this_host(host: &Host) -> bool {

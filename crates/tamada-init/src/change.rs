@@ -1,6 +1,6 @@
-//! `tamada init add`, `replace` and `client`: change the recorded hosts, and write the directories of those concerned.
+//! `tamada init add`, `replace`, `client` and `forget`: change the recorded hosts, and write the directories of those concerned.
 //!
-//! None contacts the cluster, so the record keeps a removed host until `--forget` names it.
+//! None contacts the cluster, so the record keeps a removed host until it is told to forget it.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -16,6 +16,7 @@ use crate::generate::{install_steps, next_steps, write_host};
 use crate::host::{Address, HostArgument};
 use crate::record::Record;
 use crate::render::{self, BOOTSTRAP_ONCE, CONFIG_DIR, MEMBER_FILE, WITNESS_FILE};
+use crate::script::{Script, up_to_date};
 use crate::sites::{self, Placement};
 use crate::system::random_text;
 
@@ -43,9 +44,9 @@ pub struct Clients {
     pub forgotten: Vec<String>,
 }
 
-pub fn add(directory: &Path, addition: &Addition) -> Result<String, Error> {
+pub fn add(directory: &Path, mut addition: Addition, script: &mut Script) -> Result<String, Error> {
     check_equals_signs(&addition.members)?;
-    let (record, _lock) = Record::lock(directory)?;
+    let (record, _lock) = lock(directory, &mut addition.forgotten, script)?;
     let mut hosts = recorded_hosts(&record, &addition.forgotten)?;
     if hosts.iter().all(|host| host.role == Role::Member) {
         return Err(ClusterError::NoPartner.into());
@@ -75,29 +76,65 @@ pub fn add(directory: &Path, addition: &Addition) -> Result<String, Error> {
         hosts.push(host);
     }
     let mut options = recorded_options(&record, &addition.forgotten);
-    options.sites.extend_from_slice(&addition.sites);
+    add_missing(&mut options.sites, &addition.sites);
     if record.options.citus.groups.is_empty() && !addition.citus_groups.is_empty() {
         return Err(ClusterError::from(FormationError::NoFormation).into());
     }
     for host in hosts.iter().filter(|host| !is_selected(host)) {
         record.options.citus.check_unmoved(host, &addition.citus_groups).map_err(ClusterError::from)?;
     }
-    options.citus.groups.extend_from_slice(&addition.citus_groups);
+    add_missing(&mut options.citus.groups, &addition.citus_groups);
     // A new Citus group has no data yet. One whose hosts are all forgotten by this command is not new.
     let is_new = |group| record.options.citus.groups.iter().all(|assignment| assignment.group != group);
+    // A repeated command must not take the `bootstrap` section from a directory that may not be installed yet.
+    let keeps_bootstrap = |host: &Host| {
+        let text = read(&directory.join(&host.name).join(MEMBER_FILE)).unwrap_or_default();
+        script.is_strict
+            && host.is_added
+            && !addition.forgotten.contains(&host.name)
+            && record.options.citus.groups.iter().any(|recorded| recorded.host == host.name)
+            && text.contains("\nbootstrap:")
+    };
     for host in hosts.iter_mut().filter(|host| is_selected(host)) {
-        host.may_bootstrap = options.citus.group_of(host).is_some_and(is_new);
+        host.may_bootstrap = options.citus.group_of(host).is_some_and(is_new) || keeps_bootstrap(host);
     }
-    let (names, steps) = write(&record, options, hosts, &addition.forgotten, directory)?;
+    let Some((names, steps)) = write(&record, options, hosts, &addition.forgotten, directory, script)? else {
+        return Ok(up_to_date(directory));
+    };
     Ok(format!("Added {names} to {}.{note}\n{steps}", directory.display()))
+}
+
+fn add_missing<T: Clone + PartialEq>(all: &mut Vec<T>, added: &[T]) {
+    let missing: Vec<T> = added.iter().filter(|item| !all.contains(item)).cloned().collect();
+    all.extend(missing);
+}
+
+/// With `--strict`, a host that is not recorded counts as forgotten.
+fn lock(directory: &Path, forgotten: &mut Vec<String>, script: &Script) -> Result<(Record, std::fs::File), Error> {
+    let (record, lock) = Record::lock(directory)?;
+    forgotten.retain(|name| !script.is_strict || recorded_hosts(&record, std::slice::from_ref(name)).is_ok());
+    Ok((record, lock))
+}
+
+pub fn forget(directory: &Path, mut names: Vec<String>, script: &mut Script) -> Result<String, Error> {
+    let (record, _lock) = lock(directory, &mut names, script)?;
+    if names.is_empty() {
+        return Ok(up_to_date(directory));
+    }
+    let hosts = recorded_hosts(&record, &names)?;
+    if hosts.iter().all(|host| host.role == Role::Witness) {
+        return Err(ClusterError::LastMember.into());
+    }
+    write(&record, recorded_options(&record, &names), hosts, &names, directory, script)?;
+    Ok(format!("Forgot {} in {}. The running cluster is unchanged.", names.join(", "), directory.display()))
 }
 
 fn rejoin_note(name: &str) -> String {
     format!("\nIf {name} was removed from the cluster, first move its data directories away.")
 }
 
-pub fn replace(directory: &Path, replacement: &Replacement) -> Result<String, Error> {
-    let (record, _lock) = Record::lock(directory)?;
+pub fn replace(directory: &Path, mut replacement: Replacement, script: &mut Script) -> Result<String, Error> {
+    let (record, _lock) = lock(directory, &mut replacement.forgotten, script)?;
     let mut hosts = recorded_hosts(&record, &replacement.forgotten)?;
     for (name, address) in &replacement.hosts {
         if record.applications.iter().any(|application| application.name == *name) {
@@ -125,7 +162,9 @@ pub fn replace(directory: &Path, replacement: &Replacement) -> Result<String, Er
         return Err(ClusterError::AdoptedFirstStart.into());
     }
     hosts.iter_mut().filter(|host| is_selected(host)).for_each(|host| host.may_bootstrap = replacement.is_first_start);
-    let (names, steps) = write(&record, options, hosts, &replacement.forgotten, directory)?;
+    let Some((names, steps)) = write(&record, options, hosts, &replacement.forgotten, directory, script)? else {
+        return Ok(up_to_date(directory));
+    };
     Ok(format!(
         "Wrote {names} to {}.\nA host that is installed already keeps its data and the edits of its file, and its service \
          restarts.\nIf it is the leader, run `tamadactl switchover` first.{}\n{steps}",
@@ -135,9 +174,9 @@ pub fn replace(directory: &Path, replacement: &Replacement) -> Result<String, Er
 }
 
 /// Records application hosts or their new addresses, and writes their directories with the present members.
-pub fn client(directory: &Path, clients: &Clients) -> Result<String, Error> {
+pub fn client(directory: &Path, mut clients: Clients, script: &mut Script) -> Result<String, Error> {
     check_equals_signs(&clients.hosts)?;
-    let (record, _lock) = Record::lock(directory)?;
+    let (record, _lock) = lock(directory, &mut clients.forgotten, script)?;
     let hosts = recorded_hosts(&record, &clients.forgotten)?;
     let (mut others, mut selected) = (recorded_applications(&record, &clients.forgotten), Vec::new());
     for argument in &clients.hosts {
@@ -154,7 +193,9 @@ pub fn client(directory: &Path, clients: &Clients) -> Result<String, Error> {
     }
     check_successors(&record.cluster()?.hosts, &clients.forgotten, &selected)?;
     let options = recorded_options(&record, &clients.forgotten);
-    let cluster = Cluster::with_applications(options, hosts.clone(), [&others[..], &selected].concat())
+    let mut applications = [&others[..], &selected].concat();
+    applications.sort_by_key(|host| record.applications.iter().take_while(|earlier| earlier.name != host.name).count());
+    let cluster = Cluster::with_applications(options, hosts.clone(), applications)
         .map_err(|error| suggest_forgetting(error, &hosts, &others))?;
     if cluster.client_members().next().is_none() {
         return Err(ClusterError::NoMember.into());
@@ -170,8 +211,12 @@ pub fn client(directory: &Path, clients: &Clients) -> Result<String, Error> {
         steps += &application.admission_step(&cluster);
     }
     record.write_change(&cluster, &mut batch)?;
-    batch.skip_identical()?;
+    if script.finds_written(&batch, &record.authority.certificate) {
+        return Ok(up_to_date(directory));
+    }
+    let has_changes = batch.skip_identical()?;
     batch.replace()?;
+    script.has_changed = has_changes;
     let names: Vec<_> = selected.iter().map(|application| application.name.as_str()).collect();
     Ok(match names.is_empty() {
         true => format!("Forgot {} in {}.", clients.forgotten.join(", "), directory.display()),
@@ -247,14 +292,15 @@ fn is_selected(host: &Host) -> bool {
     host.join_id.is_some()
 }
 
-/// Returns the names of the selected hosts, and what to do with their directories.
+/// Returns the names of the selected hosts, and what to do with their directories; `None` if they were written before.
 fn write(
     record: &Record,
     options: Options,
     hosts: Vec<Host>,
     forgotten: &[String],
     directory: &Path,
-) -> Result<(String, String), Error> {
+    script: &mut Script,
+) -> Result<Option<(String, String)>, Error> {
     let applications = recorded_applications(record, forgotten);
     let cluster = Cluster::with_applications(options, hosts.clone(), applications.clone())
         .map_err(|error| suggest_forgetting(error, &hosts, &applications))?;
@@ -275,9 +321,13 @@ fn write(
         + &admission_step(record, &cluster)?
         + next_steps(selected(), directory).trim_end()
         + &note;
+    if script.finds_written(&batch, &record.authority.certificate) {
+        return Ok(None);
+    }
     batch.skip_identical()?;
     batch.replace()?;
-    Ok((names(selected()), steps))
+    script.has_changed = true;
+    Ok(Some((names(selected()), steps)))
 }
 
 /// A command that names every member of the cluster, or of a Citus group, may be an attempt to rebuild it.
@@ -392,11 +442,12 @@ mod tests {
     fn an_addition_to_a_formation_moves_no_host_and_has_a_hint_for_each_group() {
         let directory = std::env::temp_dir().join(format!("tamada-init-{}", &random_text().unwrap()[..JOIN_ID_LENGTH]));
         let formation = cluster("a b --witness w --citus-group 0=a --citus-group 1=b").unwrap();
-        crate::generate::create(formation.options, false, Some(directory.clone())).unwrap();
+        crate::generate::create(formation.options, false, Some(directory.clone()), &mut Script::default()).unwrap();
         let run = |line: &str| {
             let words = ["init", "add", "main"].into_iter().chain(line.split(' '));
             let matches = cli::definition().try_get_matches_from(words).unwrap();
-            add(&directory, &cli::addition(matches.subcommand().unwrap().1)).map_err(|error| error.to_string())
+            add(&directory, cli::addition(matches.subcommand().unwrap().1), &mut Script::default())
+                .map_err(|error| error.to_string())
         };
         let (moved, placed) = (run("c --citus-group 1=c,w"), run("c --citus-group 1=b,c --citus-group 0=w --site x=w"));
         let creates = |line: &str, host: &str| {

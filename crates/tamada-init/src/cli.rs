@@ -1,5 +1,6 @@
 //! The command line of `tamada init`.
 
+use std::ffi::OsString;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
@@ -28,11 +29,13 @@ pub const ADD: &str = "add";
 pub const REPLACE: &str = "replace";
 pub const MIGRATE: &str = "migrate";
 pub const RENEW: &str = "renew";
+pub const SHOW: &str = "show";
+/// A command, and an option of others.
+pub const FORGET: &str = "forget";
 
 const NAME: &str = "name";
 const HOSTS: &str = "hosts";
 const POOLER: &str = "pooler";
-const FORGET: &str = "forget";
 const WITNESS: &str = "witness";
 const SITE: &str = "site";
 const CITUS_GROUP: &str = "citus-group";
@@ -63,6 +66,7 @@ const TARGET: &str = "config-dir";
 const USER: &str = "user";
 const DRY_RUN: &str = "dry-run";
 const START: &str = "start";
+const STRICT: &str = "strict";
 const SKIP_CHECKS: &str = "skip-network-checks";
 
 const EXAMPLE: &str = "\
@@ -123,9 +127,45 @@ pub fn definition() -> Command {
         .args(restore_arguments())
         .group(ArgGroup::new(ANY_RESTORE).args([RESTORE, RESTORE_FROM]).conflicts_with(ADOPT))
         .args(adopt_arguments())
+        .args(script_arguments())
         .subcommands([install(), migrate()])
         .subcommands(changes())
-        .subcommands([client(), uninstall()])
+        .subcommands([client(), uninstall(), forget()])
+        .subcommand(Command::new(SHOW).about("List the recorded hosts and virtual IPs").arg(cluster_directory()))
+}
+
+fn script_arguments() -> [Arg; 2] {
+    [
+        Arg::new(STRICT)
+            .long(STRICT)
+            .action(ArgAction::SetTrue)
+            .help("Succeed, and write nothing, if all is already as wanted"),
+        option("format", "FORMAT", "With json, print one object that says whether anything changed")
+            .short('f')
+            .value_parser(["pretty", "json"]),
+    ]
+    .map(|argument| argument.global(true).help_heading("For scripts"))
+}
+
+pub fn is_strict(matches: &ArgMatches) -> bool {
+    matches.get_flag(STRICT)
+}
+
+/// It reads the words themselves, because an invalid command line is reported as JSON too.
+pub fn asks_for_json(words: &[OsString]) -> bool {
+    words.iter().any(|word| word == "--format=json" || word == "-fjson" || word == "-f=json")
+        || words.windows(2).any(|pair| (pair[0] == "--format" || pair[0] == "-f") && pair[1] == "json")
+}
+
+fn forget() -> Command {
+    let names = Arg::new(FORGET).value_name("NAME").help("A host that was removed from the cluster");
+    Command::new(FORGET)
+        .about("Take removed hosts out of the record, which frees their names and addresses")
+        .args([cluster_directory(), names.action(ArgAction::Append).required(true)])
+}
+
+pub fn forgotten(matches: &ArgMatches) -> Vec<String> {
+    all(matches, FORGET)
 }
 
 fn restore_arguments() -> [Arg; 5] {

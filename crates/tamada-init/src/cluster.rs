@@ -116,6 +116,8 @@ pub enum ClusterError {
     NotApplication(String),
     #[error("an application host needs a database host to contact, and none would remain")]
     NoMember,
+    #[error("no database host would remain")]
+    LastMember,
     #[error("the host {0} is given twice")]
     HostTwice(String),
     #[error("--site names {name}, but the hosts are {known}")]

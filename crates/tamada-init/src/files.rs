@@ -112,6 +112,10 @@ impl Batch {
         self.file(path, text, access);
     }
 
+    pub fn planned(&self) -> impl Iterator<Item = (&Path, &str)> {
+        self.files.iter().map(|(path, text, _)| (path.as_path(), text.as_str()))
+    }
+
     /// Leaves out the files that exist with the planned content. Returns whether any file remains.
     pub fn skip_identical(&mut self) -> Result<bool, Error> {
         for (path, text, access) in std::mem::take(&mut self.files) {

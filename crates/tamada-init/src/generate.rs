@@ -15,27 +15,40 @@ use crate::host::Address;
 use crate::install::is_own_address;
 use crate::record::{AUTHORITY_DIR, Record};
 use crate::render::{self, CA_CERTIFICATE, CERTIFICATE, KEY, REST_PORT};
+use crate::script::{Script, up_to_date};
 
 const EXISTS_HINT: &str = "to add a host, run `tamada init add`; after the loss of all hosts, `tamada init --restore`. For a \
                            new cluster or a copy, choose another directory with --output.";
 
-pub fn create(mut options: Options, is_port_given: bool, output: Option<PathBuf>) -> Result<String, Error> {
+pub fn create(
+    mut options: Options,
+    is_port_given: bool,
+    output: Option<PathBuf>,
+    script: &mut Script,
+) -> Result<String, Error> {
     check_equals_signs(&options.members)?;
     options.backups.check_restore(&options.name)?;
     let directory = output.unwrap_or_else(|| PathBuf::from(&options.name));
     if options.backups.restore.as_ref().is_some_and(|restore| !restore.is_copy) && Record::exists(&directory) {
-        return crate::successor::create(options, is_port_given, &directory);
+        return crate::successor::create(options, is_port_given, &directory, script);
     }
     options.backups.read_credentials(|name| std::env::var(name).ok(), &Credentials::default())?;
     let cluster = Cluster::new(options.clone(), &[])?;
+    if script.is_strict && Record::read(&directory).is_ok_and(|record| record.is_of(&cluster)) {
+        return Ok(up_to_date(&directory));
+    }
     let record = Record::generate(&directory, options)?;
-    let mut batch = Batch::default();
+    let (mut batch, mut only_record) = (Batch::default(), Batch::default());
+    record.write(&mut only_record);
+    only_record.check_absent(EXISTS_HINT)?;
     batch.private_directory(&directory);
-    record.write(&mut batch);
     for host in &cluster.hosts {
         write_host(&cluster, host, &record, &directory, &mut batch)?;
     }
+    // Last, so that a command that was killed does not count as done.
+    record.write(&mut batch);
     batch.create(EXISTS_HINT)?;
+    script.has_changed = true;
     let warnings = notes(&cluster) + &new_authority_note(&cluster, &directory);
     let note = match cluster.hosts.len() {
         1 => "\nA cluster of one host cannot fail over.",
@@ -102,7 +115,7 @@ fn dashboard_steps(cluster: &Cluster, directory: &Path) -> String {
     )
 }
 
-pub fn renew(directory: &Path, output: Option<PathBuf>) -> Result<String, Error> {
+pub fn renew(directory: &Path, output: Option<PathBuf>, script: &mut Script) -> Result<String, Error> {
     let record = Record::read(directory)?;
     let cluster = record.cluster()?;
     let output = output.unwrap_or_else(|| PathBuf::from(format!("{}-renewed", cluster.options.name)));
@@ -114,7 +127,11 @@ pub fn renew(directory: &Path, output: Option<PathBuf>) -> Result<String, Error>
     for application in record.applications.iter().filter(|application| application.has_pooler) {
         application.write(&cluster, &record, &output, &mut batch)?;
     }
+    if script.finds_written(&batch, &record.authority.certificate) {
+        return Ok(up_to_date(&output));
+    }
     batch.create("choose another directory with --output.")?;
+    script.has_changed = true;
     Ok(format!(
         "Wrote new keys and certificates, valid for {HOST_YEARS} years, to {}.\n\
          Copy each host's directory to that host, and there:\n\n  \

@@ -26,6 +26,7 @@ use crate::render::{
     BOOTSTRAP_ONCE, CA_CERTIFICATE, CERTIFICATE, CONFIG_DIR, KEY, MEMBER_FILE, NEEDS_EMPTY_HOST, SET_BY_INSTALL,
     WITNESS_FILE, quoted,
 };
+use crate::script::Script;
 pub use application::{ApplicationError, uninstall};
 pub use network::is_own_address;
 pub use programs::with_placeholder;
@@ -105,7 +106,7 @@ pub enum HostError {
     NotStarted { unit: &'static str, reason: String },
 }
 
-pub fn run(options: &InstallOptions) -> Result<String, Error> {
+pub fn run(options: &InstallOptions, script: &mut Script) -> Result<String, Error> {
     if options.source.try_exists().is_ok_and(|exists| !exists) {
         return Err(HostError::NoSource(options.source.clone()).into());
     }
@@ -113,22 +114,23 @@ pub fn run(options: &InstallOptions) -> Result<String, Error> {
         return Err(HostError::SourceOfPostgres(path).into());
     }
     if let Some(host) = application::found_in(&options.source)? {
-        return application::install(&host, options);
+        return application::install(&host, options, script);
     }
     let is_of_cluster_host = [MEMBER_FILE, WITNESS_FILE].iter().any(|file| options.source.join(file).exists());
     if is_of_cluster_host && application::found_in(Path::new(&options.config_dir))?.is_some() {
         return Err(ApplicationError::ApplicationHost.into());
     }
-    if let Some(report) = update::run(options)? {
+    if let Some(report) = update::run(options, script)? {
         return Ok(report);
     }
     let kind = if options.source.join(WITNESS_FILE).exists() { HostKind::Witness } else { HostKind::Member };
     if !options.starts {
-        let report = install_host(options, kind)?;
+        let report = install_host(options, kind, script)?;
         return Ok(format!("{report}\nStart the service, unless it runs:\n\n  {}", kind.start_command()));
     }
     kind.service().check_available()?;
-    let report = install_host(options, kind)?;
+    let report = install_host(options, kind, script)?;
+    script.has_changed |= !kind.service().is_started();
     kind.start()?;
     let unit = kind.service().unit();
     Ok(format!(
@@ -137,13 +139,20 @@ pub fn run(options: &InstallOptions) -> Result<String, Error> {
     ))
 }
 
-fn install_host(options: &InstallOptions, kind: HostKind) -> Result<String, Error> {
-    let Some(adoption) = Installation::read(options)? else { return install_files(options, kind, None) };
-    let report = install_files(&adoption.with_programs(options)?, kind, Some(&adoption))?;
-    Ok(format!("{report}\n{}", adoption.finish()?))
+fn install_host(options: &InstallOptions, kind: HostKind, script: &mut Script) -> Result<String, Error> {
+    let Some(adoption) = Installation::read(options)? else { return install_files(options, kind, None, script) };
+    let report = install_files(&adoption.with_programs(options)?, kind, Some(&adoption), script)?;
+    let path = options.source.join(kind.file());
+    let generated = load(&read(&path)?).map_err(|errors| HostError::Invalid { path, errors })?;
+    Ok(format!("{report}\n{}", adoption.finish(generated.document())?))
 }
 
-fn install_files(options: &InstallOptions, kind: HostKind, adoption: Option<&Installation>) -> Result<String, Error> {
+fn install_files(
+    options: &InstallOptions,
+    kind: HostKind,
+    adoption: Option<&Installation>,
+    script: &mut Script,
+) -> Result<String, Error> {
     let (file_name, default_user) = (kind.file(), kind.service().user());
     let path = options.source.join(file_name);
     if path.try_exists().is_ok_and(|exists| !exists) {
@@ -190,11 +199,12 @@ fn install_files(options: &InstallOptions, kind: HostKind, adoption: Option<&Ins
     if options.config_dir == CONFIG_DIR && bin_dir.is_some() {
         crate::packages::plan_apt_file(&mut batch);
     }
-    let complete_mounts = || mounts.as_ref().map_or(Ok(()), |file| mounts::complete(file, data_directories(document)));
+    let complete_mounts =
+        || mounts.as_ref().map_or(Ok(false), |file| mounts::complete(file, data_directories(document)));
     // The service may read its configuration, and may not change it.
     batch.file(target.join(file_name), text, Access { uid: None, ..user.owns(0o640) });
     if !batch.skip_identical()? {
-        complete_mounts()?;
+        script.has_changed = complete_mounts()?;
         return Ok(format!("{} is already installed in {}.", options.source.display(), target.display()));
     }
     batch.check_absent(EXISTS_HINT)?;
@@ -208,6 +218,7 @@ fn install_files(options: &InstallOptions, kind: HostKind, adoption: Option<&Ins
         network::check_ports(document, adoption.is_some_and(Installation::has_server))?;
     }
     batch.create(EXISTS_HINT)?;
+    script.has_changed = true;
     complete_mounts()?;
     let bin_dir = bin_dir.as_deref();
     let programs = bin_dir.map(|directory| format!(", with PostgreSQL in {directory}"));

@@ -25,16 +25,18 @@ mod migrate;
 mod packages;
 mod record;
 mod render;
+mod script;
 mod secrets_key;
+mod show;
 mod sites;
 mod successor;
 mod system;
 mod yaml_text;
 
 use std::ffi::OsString;
-use std::io::Write as _;
 use std::process::ExitCode;
 
+use clap::ArgMatches;
 use tamada_model::printable;
 
 pub use adopt::Takeover;
@@ -42,32 +44,52 @@ pub use adopt::debian::debian_clusters;
 pub use application::Application;
 pub use cli::definition;
 pub use error::Error;
+use script::Script;
 
 /// Runs the command. `arguments` are those after `tamada init`.
 pub fn main(arguments: Vec<OsString>) -> ExitCode {
-    let matches = definition().no_binary_name(true).bin_name("tamada init").get_matches_from(arguments);
-    let outcome = match matches.subcommand() {
-        Some((cli::INSTALL, matches)) => install::run(&cli::install_options(matches)),
-        Some((cli::UNINSTALL, matches)) => install::uninstall(&cli::config_dir(matches)),
-        Some((cli::CLIENT, matches)) => change::client(&cli::directory(matches), &cli::clients(matches)),
-        Some((cli::ADD, matches)) => change::add(&cli::directory(matches), &cli::addition(matches)),
-        Some((cli::REPLACE, matches)) => change::replace(&cli::directory(matches), &cli::replacement(matches)),
-        Some((cli::MIGRATE, matches)) => migrate::run(&cli::migrate_options(matches)),
-        Some((cli::RENEW, matches)) => generate::renew(&cli::directory(matches), cli::output(matches)),
-        None if let Some(adopt) = cli::adopt_options(&matches) => {
-            adopt::run(cli::options(&matches), &adopt, cli::output(&matches))
+    let mut script = Script { is_json: cli::asks_for_json(&arguments), ..Script::default() };
+    let matches = match definition().no_binary_name(true).bin_name("tamada init").try_get_matches_from(arguments) {
+        Ok(matches) => matches,
+        Err(error) => {
+            if error.use_stderr() {
+                script.finish(Some(error.to_string().trim_end()));
+            }
+            error.exit()
         }
-        Some(_) | None => generate::create(cli::options(&matches), cli::is_port_given(&matches), cli::output(&matches)),
     };
-    match outcome {
+    script.is_strict = cli::is_strict(&matches);
+    match run(&matches, &mut script) {
         Ok(report) => {
-            // The files exist even if the reader of the report has gone.
-            let _ = writeln!(std::io::stdout(), "{}", printable(&report));
+            script.report(&report);
+            script.finish(None);
             ExitCode::SUCCESS
         }
         Err(error) => {
             eprintln!("Error: {}", printable(&error.to_string()));
+            script.finish(Some(&error.to_string()));
             ExitCode::from(error.exit_code())
+        }
+    }
+}
+
+/// Returns the report for the operator.
+fn run(matches: &ArgMatches, script: &mut Script) -> Result<String, Error> {
+    match matches.subcommand() {
+        Some((cli::INSTALL, matches)) => install::run(&cli::install_options(matches), script),
+        Some((cli::UNINSTALL, matches)) => install::uninstall(&cli::config_dir(matches), script),
+        Some((cli::CLIENT, matches)) => change::client(&cli::directory(matches), cli::clients(matches), script),
+        Some((cli::ADD, matches)) => change::add(&cli::directory(matches), cli::addition(matches), script),
+        Some((cli::REPLACE, matches)) => change::replace(&cli::directory(matches), cli::replacement(matches), script),
+        Some((cli::FORGET, matches)) => change::forget(&cli::directory(matches), cli::forgotten(matches), script),
+        Some((cli::SHOW, matches)) => show::run(&cli::directory(matches), script),
+        Some((cli::MIGRATE, matches)) => migrate::run(&cli::migrate_options(matches), script),
+        Some((cli::RENEW, matches)) => generate::renew(&cli::directory(matches), cli::output(matches), script),
+        None if let Some(adopt) = cli::adopt_options(matches) => {
+            adopt::run(cli::options(matches), &adopt, cli::output(matches), script)
+        }
+        Some(_) | None => {
+            generate::create(cli::options(matches), cli::is_port_given(matches), cli::output(matches), script)
         }
     }
 }

@@ -4,14 +4,13 @@
 //! so the command can be interrupted and repeated. Before that, it protects any member from Debian's package tools.
 
 use std::fs;
-use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 use tamada_config::{format_errors, rows, yaml};
 use tamada_ctl::Migration;
 use tamada_model::document::scalar_text;
-use tamada_model::{Document, MemberName, printable};
+use tamada_model::{Document, MemberName};
 use tamada_net::privilege::{act_as, postgres_in_control_of};
 
 use crate::error::Error;
@@ -19,6 +18,7 @@ use crate::files::{Access, Batch, PRIVATE, read};
 use crate::generate::load;
 use crate::install::{HostError, with_placeholder};
 use crate::render::{CONFIG_DIR, MEMBER_FILE, WITNESS_FILE, rule_for_source};
+use crate::script::Script;
 use crate::{packages, secrets_key, yaml_text};
 
 const MOVED: &str = "# `tamada init migrate` moved these settings to the dynamic configuration:";
@@ -39,7 +39,7 @@ struct HostFile {
     changes: Vec<String>,
 }
 
-pub fn run(options: &MigrateOptions) -> Result<String, Error> {
+pub fn run(options: &MigrateOptions, script: &mut Script) -> Result<String, Error> {
     let [member, witness] = [MEMBER_FILE, WITNESS_FILE].map(|name| Path::new(&options.config_dir).join(name));
     let is_witness = witness.exists() && !member.exists();
     let path = if is_witness { &witness } else { &member };
@@ -54,14 +54,15 @@ pub fn run(options: &MigrateOptions) -> Result<String, Error> {
         let title = if options.is_dry_run { "These steps would protect" } else { "These steps have protected" };
         // They are done, whatever becomes of the file.
         let report = format!("{title} the member from Debian's package tools:\n* {}", steps.join("\n* "));
-        let _ = writeln!(std::io::stdout(), "{}", printable(&report));
+        script.report(&report);
+        script.has_changed = !options.is_dry_run;
     }
     let lacks_keys = settings.get("secrets").is_none() && settings.pointer("/raft/password").is_none();
     let is_foreign = lacks_keys && text.as_deref().and_then(host_in_header).is_none();
     if is_foreign && (settings.is_object() || !steps.is_empty()) {
         return Ok(format!("No file from `tamada init` is in {}, so there is none to migrate.", options.config_dir));
     }
-    act_as(account, || migrate_file(&real, is_witness, options)).map_err(Error::LowerPrivileges)?
+    act_as(account, || migrate_file(&real, is_witness, options, script)).map_err(Error::LowerPrivileges)?
 }
 
 /// The name in the first comment of a file from `tamada init`.
@@ -69,7 +70,7 @@ fn host_in_header(text: &str) -> Option<&str> {
     text.lines().find_map(|line| Some(line.strip_prefix("# Host ")?.split_once(" of the cluster ")?.0))
 }
 
-fn migrate_file(path: &Path, is_witness: bool, options: &MigrateOptions) -> Result<String, Error> {
+fn migrate_file(path: &Path, is_witness: bool, options: &MigrateOptions, script: &mut Script) -> Result<String, Error> {
     let mut file = HostFile::open(path)?;
     file.add_secrets(is_witness)?;
     file.add_store_settings()?;
@@ -94,6 +95,7 @@ fn migrate_file(path: &Path, is_witness: bool, options: &MigrateOptions) -> Resu
         return Ok(if changes.is_empty() { up_to_date } else { plan });
     }
     migration.iter().try_for_each(Migration::share)?;
+    script.has_changed |= !changes.is_empty();
     let copy = (!changes.is_empty()).then(|| file.replace()).transpose()?;
     migration.iter().try_for_each(Migration::reload)?;
     Ok(copy.map_or(up_to_date, |copy| {

@@ -160,6 +160,16 @@ impl Record {
         }
     }
 
+    /// Whether a command with this cluster's options wrote the record. Hosts may have been added since.
+    pub fn is_of(&self, wanted: &Cluster) -> bool {
+        let mut options = self.options.clone();
+        let is_wanted = |name: &String| wanted.hosts.iter().any(|host| host.name == *name);
+        options.sites.retain(|placement| is_wanted(&placement.host));
+        options.citus.groups.retain(|assignment| is_wanted(&assignment.host));
+        let has_all = |cluster: Cluster| wanted.hosts.iter().all(|host| cluster.hosts.contains(host));
+        options == wanted.options && self.cluster().is_ok_and(has_all)
+    }
+
     pub fn write(&self, batch: &mut Batch) {
         let description = describe(&self.options, &self.secrets);
         batch.private_directory(&self.directory);

@@ -17,9 +17,15 @@ use crate::generate::{install_steps, next_steps, notes, write_host};
 use crate::host::Address;
 use crate::record::{AUTHORITY_DIR, DESCRIPTION, Record};
 use crate::render::{CA_CERTIFICATE, MEMBER_FILE, WITNESS_FILE};
+use crate::script::{Script, up_to_date};
 
 /// `is_port_given` is false if the options have only the default.
-pub fn create(mut options: Options, is_port_given: bool, directory: &Path) -> Result<String, Error> {
+pub fn create(
+    mut options: Options,
+    is_port_given: bool,
+    directory: &Path,
+    script: &mut Script,
+) -> Result<String, Error> {
     let (record, _lock) = Record::lock(directory)?;
     let former = record.cluster()?;
     if former.options.name != options.name || !former.options.citus.groups.is_empty() {
@@ -38,6 +44,9 @@ pub fn create(mut options: Options, is_port_given: bool, directory: &Path) -> Re
     let (applications, displaced): (Vec<_>, Vec<_>) = record.applications.iter().cloned().partition(is_free);
     kept.extend(displaced.iter().map(|host| format!("{} is no longer an application host.\n", host.name)));
     let cluster = Cluster::with_applications(options, hosts, applications)?;
+    if script.is_strict && record.is_of(&cluster) {
+        return Ok(up_to_date(directory) + "\nFor another restore, with new passwords, leave --strict out.");
+    }
 
     let record = record.for_successor(cluster.options.clone())?;
     let (mut batch, mut steps) = (Batch::default(), next_steps(cluster.hosts.iter(), directory));
@@ -55,6 +64,7 @@ pub fn create(mut options: Options, is_port_given: bool, directory: &Path) -> Re
         // The first error is the one to report.
         moved.iter().for_each(|(from, to)| drop(fs::rename(to, from)));
     })?;
+    script.has_changed = true;
     Ok(format!(
         "Wrote the successor of the cluster {} to {}. The CA stays, so clients that have its {CA_CERTIFICATE} keep it.\n{kept}{}\
          All passwords and keys are new, so install only the directories from this command, on every host.\n\

@@ -103,8 +103,10 @@ impl Installation {
     }
 
     /// Returns the last line of the report.
-    pub fn finish(&self) -> Result<&'static str, Error> {
+    pub fn finish(&self, document: &Document) -> Result<&'static str, Error> {
+        let pending = Path::new(setting(document, "postgresql.pgpass").unwrap_or_default()).with_file_name(PENDING);
         match self.kind {
+            Kind::Server(_) if !pending.exists() => Ok("The takeover of the server is no longer pending."),
             Kind::Server(_) => {
                 old_service::load_drop_ins()?;
                 Ok("The server stays under its old service until all voters run; the agent then restarts it once.")

@@ -20,6 +20,7 @@ use crate::error::Error;
 use crate::files::{Batch, PUBLIC, PUBLIC_DIRECTORY, read};
 use crate::generate::load;
 use crate::render::{CA_CERTIFICATE, CONFIG_DIR, MEMBER_FILE, WITNESS_FILE};
+use crate::script::Script;
 use crate::yaml_text;
 
 const READ_WRITE: &str = "router.read_write";
@@ -88,7 +89,7 @@ pub fn found_in(directory: &Path) -> Result<Option<Application>, Error> {
     application.map(Some).map_err(|_| Error::Unexpected { path, expected: "as `tamada init client` wrote it" })
 }
 
-pub fn install(application: &Application, options: &InstallOptions) -> Result<String, Error> {
+pub fn install(application: &Application, options: &InstallOptions, script: &mut Script) -> Result<String, Error> {
     let (source, target) = (options.source.as_path(), Path::new(&options.config_dir));
     check_no_cluster_host(target, COPY_HINT)?;
     if options.checks_network {
@@ -135,6 +136,7 @@ pub fn install(application: &Application, options: &InstallOptions) -> Result<St
     // Last, so that the operator does not stop the applications only to meet another refusal.
     obstacle.map_or(Ok(()), Err)?;
     batch.replace()?;
+    script.has_changed = has_changes || options.starts && !services(application).into_iter().all(Service::is_started);
 
     let (from, to) = (source.display(), target.display());
     let report = match (is_update, has_changes) {
@@ -260,7 +262,7 @@ fn connection_settings(router: &Document, pooler_port: Option<u16>, authority: &
 }
 
 /// Stops the services, and removes what [`install`] has created.
-pub fn uninstall(config_dir: &str) -> Result<String, Error> {
+pub fn uninstall(config_dir: &str, script: &mut Script) -> Result<String, Error> {
     let target = Path::new(config_dir);
     check_no_cluster_host(target, REMOVE_HINT)?;
     let Some(application) = found_in(target)? else {
@@ -271,6 +273,7 @@ pub fn uninstall(config_dir: &str) -> Result<String, Error> {
     };
     rustix::fs::access(target, rustix::fs::Access::WRITE_OK)
         .map_err(|error| Error::io("change", target)(error.into()))?;
+    script.has_changed = true;
     let mut report = String::new();
     for service in services(&application).into_iter().rev() {
         let unit = service.unit();
@@ -352,7 +355,7 @@ mod tests {
         };
         let refusal = |router: &str| {
             fs::write(source.join(ROUTER_FILE), router).unwrap();
-            install(&new, &options).unwrap_err().to_string()
+            install(&new, &options, &mut Script::default()).unwrap_err().to_string()
         };
         let invalid = refusal("router: [");
         let valid = refusal("{scope: main, router: {members: ['http://127.0.0.1:1'], read_write: 'localhost:5432'}}");

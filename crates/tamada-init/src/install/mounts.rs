@@ -21,16 +21,16 @@ pub fn drop_in<'a>(directories: impl Iterator<Item = &'a Path>) -> Result<String
     ))
 }
 
-/// Adds what an existing drop-in lacks, and keeps the rest, which may be the operator's.
-pub fn complete<'a>(file: &Path, directories: impl Iterator<Item = &'a Path>) -> Result<(), Error> {
+/// Adds what an existing drop-in lacks, and keeps the rest, which may be the operator's. Returns whether it did.
+pub fn complete<'a>(file: &Path, directories: impl Iterator<Item = &'a Path>) -> Result<bool, Error> {
     let existing = read(file)?;
     let is_missing = |line: &String| existing.lines().all(|found| found.trim() != line.trim());
     let missing: String = lines(directories)?.into_iter().filter(is_missing).collect();
     if missing.is_empty() {
-        return Ok(());
+        return Ok(false);
     }
     let append = |mut file: File| write!(file, "\n[Unit]\n{missing}").and_then(|()| file.sync_all());
-    File::options().append(true).open(file).and_then(append).map_err(Error::io("write", file))
+    File::options().append(true).open(file).and_then(append).map(|()| true).map_err(Error::io("write", file))
 }
 
 fn lines<'a>(directories: impl Iterator<Item = &'a Path>) -> Result<Vec<String>, Error> {

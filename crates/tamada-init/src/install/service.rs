@@ -33,8 +33,14 @@ impl Service {
 
     /// Checks, before any file is written, that systemd runs and has the unit.
     pub fn check_available(self) -> Result<(), HostError> {
-        let is_known = Path::new("/run/systemd/system").is_dir() && systemctl(&["cat", self.unit()]).is_ok();
+        let is_known = has_systemd() && systemctl(&["cat", self.unit()]).is_ok();
         if is_known { Ok(()) } else { Err(HostError::NoUnit(self.unit())) }
+    }
+
+    /// Whether the service is enabled, and runs or waits for the other hosts.
+    pub fn is_started(self) -> bool {
+        properties(self.unit(), "UnitFileState").trim() == "enabled"
+            && ["running", "start", "start-post", "reload"].contains(&properties(self.unit(), "SubState").trim())
     }
 
     /// `action` is `restart` or `reload-or-restart`. It does not wait for a voter, which needs a majority to be ready.
@@ -92,6 +98,16 @@ impl HostKind {
     pub fn start(self) -> Result<(), HostError> {
         systemctl(&self.arguments()).map_err(|reason| HostError::NotStarted { unit: self.service().unit(), reason })
     }
+}
+
+pub fn has_systemd() -> bool {
+    Path::new("/run/systemd/system").is_dir()
+}
+
+/// One line for each of the comma-separated `names`, or nothing if systemd does not answer.
+pub fn properties(unit: &str, names: &str) -> String {
+    let output = Command::new("systemctl").args(["show", "--value", "--property", names, "--", unit]).output();
+    output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default()
 }
 
 /// The error is what systemctl printed.

@@ -16,6 +16,7 @@ use crate::error::Error;
 use crate::files::{Batch, PRIVATE, PUBLIC, read};
 use crate::generate::load;
 use crate::render::{CA_CERTIFICATE, CERTIFICATE, KEY};
+use crate::script::Script;
 use crate::secrets_key::derived_restapi_key;
 
 /// Exists from before a change of the configuration until `--start` has restarted the service.
@@ -44,7 +45,7 @@ pub enum UpdateError {
 }
 
 /// `None` if the directory is for a first installation.
-pub fn run(options: &InstallOptions) -> Result<Option<String>, Error> {
+pub fn run(options: &InstallOptions, script: &mut Script) -> Result<Option<String>, Error> {
     let (source, target) = (options.source.as_path(), Path::new(&options.config_dir));
     let kinds = [HostKind::Witness, HostKind::Member];
     let kind_in = |directory: &Path| kinds.into_iter().find(|kind| directory.join(kind.file()).exists());
@@ -98,12 +99,14 @@ pub fn run(options: &InstallOptions) -> Result<Option<String>, Error> {
         service.check_available()?;
     }
     let (from, to) = (source.display(), target.display());
-    let report = match batch.skip_identical()? {
+    let has_changes = batch.skip_identical()?;
+    let report = match has_changes {
         true => format!("Updated {to} from {from}, which is no longer needed. The former files end in .old.N."),
         false => format!("{from} is already installed in {to}."),
     };
     batch.replace()?;
-    Ok(Some(format!("{report}{notes}\n{}", apply(options, service)?)))
+    script.has_changed = has_changes;
+    Ok(Some(format!("{report}{notes}\n{}", apply(options, service, script)?)))
 }
 
 /// `init --restore` keeps the CA, and replaces both the store's password and the keys. Either alone may have been changed
@@ -118,13 +121,14 @@ fn is_of_successor(old: &Document, new: &Document) -> bool {
 }
 
 /// PostgreSQL needs a reload for a new certificate, and the store's node a restart for a new address.
-fn apply(options: &InstallOptions, service: Service) -> Result<String, Error> {
+fn apply(options: &InstallOptions, service: Service, script: &mut Script) -> Result<String, Error> {
     let (marker, unit) = (Path::new(&options.config_dir).join(RESTART_PENDING), service.unit());
     let needs_restart = marker.exists();
     if !options.starts {
         let action = if needs_restart { "restart" } else { "reload" };
         return Ok(format!("To {action} {unit}.service, run this command again with --start."));
     }
+    script.has_changed |= needs_restart || !service.is_started();
     if !needs_restart {
         service.enable_and("reload-or-restart")?;
         return Ok(format!("{unit}.service is reloading, or starting if it was stopped."));

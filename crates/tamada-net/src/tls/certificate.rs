@@ -29,6 +29,10 @@ impl Certificate {
         self.0.not_before() < other.0.not_before()
     }
 
+    pub fn days_older_than(&self, other: &Self) -> Option<i32> {
+        self.0.not_before().diff(other.0.not_before()).ok().map(|difference| difference.days)
+    }
+
     pub fn has_private_key(&self, pem: &str) -> bool {
         let keys = (PKey::private_key_from_pem_passphrase(pem.as_bytes(), b""), self.0.public_key());
         matches!(keys, (Ok(private), Ok(public)) if private.public_eq(&public))

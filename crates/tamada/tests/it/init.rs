@@ -15,6 +15,7 @@ mod hba;
 pub mod hosts;
 mod mixed_repository;
 pub mod pooler;
+mod repeated;
 mod restore;
 mod restored_roles;
 mod scripts;

@@ -113,6 +113,8 @@ fn a_debian_server_waits_for_the_voters_restarts_once_and_can_be_rewound() {
         assert_eq!(sql(&hosts, 1, "show archive_cleanup_command"), "");
         assert!(!hosts.succeeds(0, "tamadactl show-config").contains("s secret"));
         refused(&hosts, ADOPT, "already managed");
+        hosts.succeeds(0, "! grep -r default_parameters main etc");
+        assert!(hosts.succeeds(0, &format!("{ADOPT} --strict")).contains("already as wanted"));
         hosts.succeeds(0, &hosts.install_command(0, "main/db1"));
         hosts.succeeds(0, &format!("grep -x disabled conf/start.conf && test ! -e {STATE}/adoption.pending"));
         if is_debian {
