@@ -57,12 +57,13 @@ start_again() { quietly "$1" 'rm -r /run/systemd/system/tamada.service.d; system
 
 # `pause --wait` would give the members only `loop_wait`, which is too short on a busy machine.
 while_paused() { # COMMAND; runs on the leader
+  local status="journalctl -t tamada -t patroni | grep -E 'PAUSE:|no action' | tail -n 1"
   quietly "$leader" 'tamadactl pause'
-  for host in "${hosts[@]}"; do await "$host is paused" on "$host" 'journalctl -u tamada -n 3 | grep PAUSE:'; done
+  for host in "${hosts[@]}"; do await "$host is paused" on "$host" "$status | grep PAUSE:"; done
   quietly "$leader" "$1"
   settle "$leader" 2
   quietly "$leader" 'tamadactl resume'
-  for host in "${hosts[@]}"; do await "$host has resumed" on "$host" '! journalctl -t tamada -t patroni -n 3 | grep PAUSE:'; done
+  for host in "${hosts[@]}"; do await "$host has resumed" on "$host" "$status | grep -v PAUSE:"; done
   settle "$leader" 2
 }
 

@@ -3,6 +3,7 @@
 
 mod addresses;
 mod application;
+mod memory;
 mod mounts;
 mod network;
 mod programs;
@@ -164,7 +165,7 @@ fn install_files(
     if options.checks_network {
         network::check_address(parse(&generated)?.document())?;
     }
-    let text = complete(&generated, options)?;
+    let text = memory::complete(&complete(&generated, options)?, &options.config_dir);
     let bin_dir = setting(parse(&text)?.document(), "postgresql.bin_dir").map(str::to_owned);
     // The file of an earlier release stays as that release has installed it, until `tamada init migrate`.
     let is_current = parse(&generated)?.document().contains_key("secrets");

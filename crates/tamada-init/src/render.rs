@@ -30,6 +30,9 @@ pub const KEY: &str = "host.key";
 pub const SET_BY_INSTALL: &str = "# set by `tamada init install`";
 /// For a cluster's only voter. `install` enables the line, and creates the file that lets the node bootstrap once.
 pub const BOOTSTRAP_ONCE: &str = "  # bootstrap: false  # enabled by `tamada init install`";
+/// `install` replaces the line with values for the host's memory.
+pub const MEMORY_BY_INSTALL: &str = "  # default_parameters is written by `tamada init install`";
+const QUIET_LOG: &str = "# The status line is logged only when it changes.\nlog:\n  deduplicate_heartbeat_logs: true\n";
 const NO_BOOTSTRAP: &str =
     "# The cluster has an adopted server's data. Without a `bootstrap` section, no member runs initdb.\n";
 const JOINS: &str = "# This host joins a cluster that exists. Without a `bootstrap` section, it never runs initdb.\n";
@@ -68,6 +71,7 @@ pub fn configuration(cluster: &Cluster, host: &Host, secrets: &Secrets) -> Strin
         Role::VotingMember | Role::Member => {
             let mut sections = vec![
                 head,
+                QUIET_LOG.to_owned(),
                 raft(cluster, host, secrets),
                 restapi(host, secrets),
                 secrets_key::member_section(&secrets.restapi_key, &secrets.key),
@@ -227,6 +231,13 @@ fn postgresql(cluster: &Cluster, host: &Host, secrets: &Secrets) -> String {
         Some(directory) => bin_dir::generalize(directory).map_or_else(|| directory.clone(), |(general, _)| general),
         None => format!("''  {SET_BY_INSTALL}"),
     };
+    // All members of an adopted cluster have the server's settings, including those that it has left at the default.
+    let memory = match adopted {
+        Some(_) => String::new(),
+        None => {
+            format!("  # For this host's memory. The dynamic configuration overrides these.\n{MEMORY_BY_INSTALL}\n")
+        }
+    };
     format!(
         "postgresql:
   listen: '{listen}'
@@ -240,7 +251,7 @@ fn postgresql(cluster: &Cluster, host: &Host, secrets: &Secrets) -> String {
     ssl_cert_file: {CONFIG_DIR}/{CERTIFICATE}
     ssl_key_file: {CONFIG_DIR}/{KEY}
     ssl_ca_file: {CONFIG_DIR}/{CA_CERTIFICATE}
-{citus}  authentication:
+{citus}{memory}  authentication:
 {superuser}{replication}{rewind}",
         citus = options.citus.parameter_line(),
         listen = listen(host, options.port),
