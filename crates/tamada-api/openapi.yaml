@@ -584,11 +584,20 @@ paths:
       security: [{}, {password: []}, {certificate: []}]
       requestBody:
         required: true
-        content: {application/json: {schema: {type: object, required: [parameters], properties: {parameters: {$ref: "#/components/schemas/Object"}}}}}
+        description: Instead of `parameters`, a member tries a `proposed` dynamic configuration, or reports its progress with a `stored` one.
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [parameters]
+              properties:
+                parameters: {$ref: "#/components/schemas/Object"}
+                proposed: {$ref: "#/components/schemas/Object"}
+                stored: {$ref: "#/components/schemas/Object"}
       responses:
         "200":
           description: The warnings
-          content: {application/json: {schema: {type: object, properties: {warnings: {type: array, items: {type: string}}}}}}
+          content: {application/json: {schema: {type: object, properties: {warnings: {type: array, items: {type: string}}, unchecked: {type: string}, progress: {$ref: "#/components/schemas/Object"}}}}}
         "400": {$ref: "#/components/responses/InvalidBody"}
         "401": {$ref: "#/components/responses/Unauthorized"}
         "403": {$ref: "#/components/responses/Forbidden"}

@@ -8,6 +8,7 @@ mod exposure;
 mod growth;
 mod hba;
 mod host;
+mod parameters;
 mod preconditions;
 mod routing;
 mod trials;

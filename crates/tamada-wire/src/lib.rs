@@ -18,6 +18,7 @@ pub mod hba;
 pub mod integrity;
 pub mod json;
 pub mod keys;
+pub mod parameters;
 pub mod rest;
 pub mod stanza;
 pub mod time;

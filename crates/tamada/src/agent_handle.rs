@@ -22,6 +22,7 @@ use tamada_services::staleness::Staleness;
 use tamada_services::vip::VipStatus;
 use tamada_wire::backup_trial::{TrialRequest, TrialResponse};
 use tamada_wire::hba::HbaStatus;
+use tamada_wire::parameters::{ParametersRequest, ParametersResponse};
 use tamada_wire::vip::ConnectionsUpdate;
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -111,9 +112,9 @@ impl AgentHandle for ChannelHandle {
         Box::pin(async move { Some(diagnostics.answer(inquiry, &report).await) })
     }
 
-    fn try_parameters(&self, parameters: Document) -> Pin<Box<dyn Future<Output = Vec<String>> + Send>> {
-        let postgres = self.postgres.clone();
-        Box::pin(async move { Vec::from_iter(postgres.try_parameters(parameters).await) })
+    fn try_parameters(&self, request: ParametersRequest) -> Pin<Box<dyn Future<Output = ParametersResponse> + Send>> {
+        let diagnostics = self.diagnostics.clone();
+        Box::pin(async move { diagnostics.try_parameters(request).await })
     }
 
     fn hba(&self, proposed: Option<Vec<String>>) -> Pin<Box<dyn Future<Output = HbaStatus> + Send>> {

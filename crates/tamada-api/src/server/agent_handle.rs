@@ -11,6 +11,7 @@ use tamada_model::{
 };
 use tamada_wire::backup_trial::{TrialRequest, TrialResponse};
 use tamada_wire::hba::HbaStatus;
+use tamada_wire::parameters::{ParametersRequest, ParametersResponse};
 use tamada_wire::vip::ConnectionsUpdate;
 use tokio::sync::watch;
 
@@ -87,8 +88,8 @@ pub trait AgentHandle: Clone + Send + Sync + 'static {
     }
 
     /// The warnings that these PostgreSQL parameters would cause.
-    fn try_parameters(&self, _parameters: Document) -> Pin<Box<dyn Future<Output = Vec<String>> + Send>> {
-        Box::pin(std::future::ready(Vec::new()))
+    fn try_parameters(&self, _request: ParametersRequest) -> Pin<Box<dyn Future<Output = ParametersResponse> + Send>> {
+        Box::pin(std::future::ready(ParametersResponse::default()))
     }
 
     /// The state of `pg_hba.conf`, with a verdict on the proposed rules. Every step has a timeout.

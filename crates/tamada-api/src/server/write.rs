@@ -91,11 +91,11 @@ impl<D: AgentHandle> Server<D> {
     }
 
     async fn try_parameters(&self, fields: &Document) -> Result<ApiResponse, ApiResponse> {
-        let Some(serde_json::Value::Object(parameters)) = fields.get("parameters") else {
+        let Ok(request) = serde_json::from_value(fields.clone().into()) else {
             return Err(ApiResponse::text(StatusCode::BAD_REQUEST, "parameters must be an object"));
         };
-        match timeout(REPLY_TIMEOUT, self.agent.try_parameters(parameters.clone())).await {
-            Ok(warnings) => Ok(ApiResponse::json(StatusCode::OK, &serde_json::json!({"warnings": warnings}))),
+        match timeout(REPLY_TIMEOUT, self.agent.try_parameters(request)).await {
+            Ok(response) => Ok(ApiResponse::json(StatusCode::OK, &serde_json::json!(response))),
             Err(_) => Err(ApiResponse::text(StatusCode::GATEWAY_TIMEOUT, "the check timed out")),
         }
     }

@@ -52,6 +52,11 @@ impl Schedule {
         starts
     }
 
+    /// Whether no round is running or about to be repeated.
+    pub fn is_settled(&self) -> bool {
+        self.rounds_running.load(Ordering::Relaxed) == 0 && self.due.is_some_and(|due| due.left() > RETRY)
+    }
+
     pub fn watch(&mut self, files: impl IntoIterator<Item = PathBuf>) {
         self.watched = files.into_iter().collect();
     }

@@ -15,6 +15,7 @@ pub(crate) mod reload;
 mod slot_limit;
 pub(crate) mod source_name;
 pub(crate) mod standby_slots;
+pub mod trial;
 pub(crate) mod upstream;
 pub mod validate;
 pub(crate) mod verify;

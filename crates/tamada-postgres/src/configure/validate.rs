@@ -176,13 +176,18 @@ pub fn description(line: &str) -> Option<(String, Description)> {
     Some((name.to_ascii_lowercase(), description))
 }
 
-/// Lets the program read the values; `None` if it gave no verdict. A file in memory works on a full disk, and keeps
-/// secrets off the command line.
-async fn try_values(tools: &Tools, values: &[Assignment]) -> Option<Result<(), String>> {
+/// A file in memory works on a full disk, and keeps secrets off the command line.
+pub(super) fn file_in_memory(values: &[Assignment]) -> std::io::Result<File> {
     let mut text = String::new();
     values.iter().for_each(|(name, value)| files::setting(&mut text, name, value));
-    let mut file = File::from(memfd_create("postgresql.conf", MemfdFlags::CLOEXEC).ok()?);
-    file.write_all(text.as_bytes()).ok()?;
+    let mut file = File::from(memfd_create("postgresql.conf", MemfdFlags::CLOEXEC)?);
+    file.write_all(text.as_bytes())?;
+    Ok(file)
+}
+
+/// Lets the program read the values; `None` if it gave no verdict.
+async fn try_values(tools: &Tools, values: &[Assignment]) -> Option<Result<(), String>> {
+    let file = file_in_memory(values).ok()?;
     let mut command = child::command(&tools.path(Tool::Postgres));
     // Any data directory will do, because only the named file is read.
     command.args(["-C", "port", "-D", "/", "--config-file=/dev/stdin"]).stdin(file);

@@ -22,8 +22,8 @@ const LAST_LINE: &str = "end_of_check";
 const SETTINGS: &str = "listen_addresses = ''\nunix_socket_directories = '.'\nshared_buffers = 1MB\nhuge_pages = off\n\
     max_connections = 10\ndynamic_shared_memory_type = mmap\nlc_messages = 'C'\nlog_line_prefix = ''\n";
 
-struct Scratch {
-    path: PathBuf,
+pub(crate) struct Scratch {
+    pub path: PathBuf,
     /// Held as long as the directory exists. So one check runs at a time, and a disk that hangs costs one thread.
     turn: Option<Turn>,
 }
@@ -62,18 +62,23 @@ impl Scratch {
 }
 
 impl Hba {
+    /// A directory without data, in which a second postmaster can begin to start.
+    pub(crate) async fn scratch(&self, rules: String) -> Result<Scratch, PgError> {
+        let config = self.config.get();
+        let scratch = tokio::time::timeout(TIMEOUT, async {
+            let turn = self.checks.turn().await;
+            run_on_new_thread(move || Scratch::create(&config, &rules, turn)).await
+        });
+        scratch.await.map_err(|_| PgError::TimedOut(TIMEOUT))??
+    }
+
     /// PostgreSQL's message about the first line that it refuses. Lines with a file or a secret are left out.
     pub(super) async fn first_invalid(&self, lines: &[String]) -> Result<Option<String>, PgError> {
         let is_plain = |line: &&String| !line.contains(['\0', '\n', '\r']) && !line.ends_with('\\');
         let lines: Vec<_> =
             lines.iter().filter(is_plain).filter(|line| !reads_a_file(line) && !has_secret(line)).collect();
         let text: String = lines.iter().flat_map(|line| [line.as_str(), "\n"]).chain([LAST_LINE, "\n"]).collect();
-        let config = self.config.get();
-        let scratch = tokio::time::timeout(TIMEOUT, async {
-            let turn = self.checks.turn().await;
-            run_on_new_thread(move || Scratch::create(&config, &text, turn)).await
-        });
-        let scratch = scratch.await.map_err(|_| PgError::TimedOut(TIMEOUT))???;
+        let scratch = self.scratch(text).await?;
         let mut command = child::command(&self.tools.path(Tool::Postgres));
         // A postmaster would tell systemd that the agent's service is stopping.
         command.arg("-D").arg(&scratch.path).env_remove("NOTIFY_SOCKET");
