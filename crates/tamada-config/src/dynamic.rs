@@ -28,6 +28,25 @@ pub fn review_change(before: &Document, after: &Document, dcs: &str) -> Resolved
     resolved
 }
 
+/// What members would ignore or adjust in `after`, and do not in `before`.
+pub fn new_mistakes(before: &Document, after: &Document, dcs: &str) -> Vec<String> {
+    let [known, mut found] = [before, after].map(|config| {
+        let Resolved { mut in_force, mut warnings, .. } = resolve(config, &Document::new());
+        // It may stay on while synchronous mode is off.
+        in_force.shift_remove("manage_synchronized_standby_slots");
+        warnings.extend(other_warnings(&in_force, dcs));
+        warnings
+    });
+    found.retain(|warning| !known.contains(warning));
+    found
+}
+
+/// The permanent slots that a change drops, also to create them in another form.
+pub fn dropped_slots(before: &Document, after: &Document) -> Vec<String> {
+    let [before, after] = [before, after].map(|config| check::permanent_slots(config, &mut Vec::new()));
+    before.into_iter().filter(|(name, slot)| after.get(name) != Some(slot)).map(|(name, _)| name).collect()
+}
+
 fn other_warnings(in_force: &Document, dcs: &str) -> Vec<String> {
     let mut warnings = timing::timing(in_force, Some(dcs)).map(|(_, warnings)| warnings).unwrap_or_default();
     effective::effective(&Document::new(), in_force, &mut warnings);

@@ -129,7 +129,8 @@ fn finish(console: &mut Console, outcome: Result<(), Failure>) -> u8 {
     console.print_report(&verdict);
     console.flush();
     match if console.report.is_strict { verdict } else { outcome } {
-        Ok(()) => u8::from(console.is_broken()),
+        Ok(()) if console.is_broken() => 1,
+        Ok(()) => console.report.success_code,
         Err(failure) => {
             show(&failure, console);
             failure.exit_code()

@@ -33,6 +33,8 @@ pub struct Report {
     pub is_json: bool,
     /// Also true if a change may have taken effect.
     pub changed: Cell<bool>,
+    /// The exit code if the command succeeds.
+    pub success_code: u8,
     /// The cluster that the last read did not find.
     pub unknown_cluster: Option<String>,
     failures: Vec<String>,

@@ -40,13 +40,18 @@ fn the_reference_lists_every_row() {
 }
 
 #[test]
-fn the_reference_page_is_up_to_date() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/configuration.md");
-    if std::env::var_os("UPDATE_DOCS").is_some() {
-        std::fs::write(path, reference_markdown()).expect("the page is writable");
+fn the_reference_page_and_the_schema_are_up_to_date() {
+    for (file, text) in [
+        ("docs/reference/configuration.md", reference_markdown()),
+        ("packaging/cluster.schema.json", tamada_config::schema::json_schema()),
+    ] {
+        let path = format!("{}/../../{file}", env!("CARGO_MANIFEST_DIR"));
+        if std::env::var_os("UPDATE_DOCS").is_some() {
+            std::fs::write(&path, &text).expect("the file is writable");
+        }
+        assert!(
+            std::fs::read_to_string(path).is_ok_and(|stored| stored == text),
+            "{file} is stale; regenerate it with: UPDATE_DOCS=1 cargo test -p tamada-config"
+        );
     }
-    assert!(
-        std::fs::read_to_string(path).is_ok_and(|page| page == reference_markdown()),
-        "docs/reference/configuration.md is stale; regenerate it with: UPDATE_DOCS=1 cargo test -p tamada-config"
-    );
 }

@@ -8,6 +8,7 @@ use super::{Kind, drivers};
 pub const ADDRESS: &str = "ADDRESS";
 pub const CLUSTER: &str = "CLUSTER_NAME";
 pub const CODE: &str = "CODE";
+pub const DECLARED: &str = "FILE";
 pub const RULE: &str = "LINE";
 pub const MEMBERS: &str = "MEMBER_NAMES";
 pub const NAME: &str = "NAME";
@@ -56,11 +57,13 @@ pub const PG: &str = "pg";
 pub const PG_VERSION: &str = "pg-version";
 pub const PORT: &str = "port";
 pub const PRIMARY_SLOT_NAME: &str = "primary-slot-name";
+pub const PRUNE: &str = "prune";
 pub const QUIET: &str = "quiet";
 pub const REMOVE: &str = "remove";
 pub const REPLACE: &str = "replace";
 pub const REPO: &str = "repo";
 pub const RESERVE: &str = "reserve";
+pub const RESTART: &str = "restart";
 pub const RESTORE_COMMAND: &str = "restore-command";
 pub const RESUME: &str = "resume";
 pub const ROLE: &str = "role";
@@ -96,7 +99,7 @@ pub const WEBHOOK: &str = "URL";
 pub const REPORT: &str = "report";
 
 /// The required arguments that follow an optional cluster name.
-pub const OPERANDS: [&str; 5] = [CODE, NAME, POOLER, RULE, WEBHOOK];
+pub const OPERANDS: [&str; 6] = [CODE, DECLARED, NAME, POOLER, RULE, WEBHOOK];
 
 /// All commands except `store` have the names and options of patronictl's.
 pub fn definition(prog: &str) -> Command {
@@ -104,6 +107,7 @@ pub fn definition(prog: &str) -> Command {
         inspection(),
         member_actions(prog),
         cluster_actions(),
+        declared_state(prog),
         vec![pooler(prog)],
         vec![hba(prog), member(prog), notify(prog), password(prog), pitr(), store(), upgrade()],
     ]
@@ -451,6 +455,20 @@ fn upgrade() -> Command {
         flag(UPDATE_EXTENSIONS, "Update the extensions afterwards, or without --to now; with --abort, stop trying")
             .conflicts_with_all([ROLLBACK, FINALIZE]),
     )
+}
+
+fn declared_state(prog: &str) -> Vec<Command> {
+    let file = operand(DECLARED, "The YAML file; - is standard input");
+    vec![
+        command("export", "Print the cluster's settings as a file for apply, without secrets", [cluster(), group()]),
+        command("apply", "Check a file of settings, and make the cluster match it", [cluster(), file, group()])
+            .override_usage(usage(prog, "apply", DECLARED))
+            .args([
+                flag(CHECK, "Only print the difference; exit with 3 if there is one"),
+                flag(PRUNE, "Permit the removal of slots and of the backup settings"),
+                flag(RESTART, "Apply the pending restarts, one member at a time"),
+            ]),
+    ]
 }
 
 fn store() -> Command {

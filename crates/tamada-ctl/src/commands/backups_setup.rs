@@ -27,7 +27,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(70);
 const REPEAT: &str = "run the command again; it continues where it stopped";
 const OLDER: &str = "it runs Patroni or an older Tamada\nHint: upgrade it first";
 
-struct Passed {
+pub(super) struct Passed {
     marks: Vec<u64>,
     config_file: Option<String>,
     needs_restart: bool,
@@ -122,7 +122,7 @@ pub(super) async fn stanzas(ctx: &Context, member: &Member) -> Result<Vec<String
     }
 }
 
-fn members(named: &NamedCluster) -> Vec<(&MemberName, &Member)> {
+pub(super) fn members(named: &NamedCluster) -> Vec<(&MemberName, &Member)> {
     named.cluster.members.iter().map(|(name, member)| (name, &**member)).collect()
 }
 
@@ -196,7 +196,7 @@ fn check_mode(named: &NamedCluster) -> Result<(), Failure> {
     super::require_permitted(named, Action::BackupsSetup)
 }
 
-fn check_cluster(named: &NamedCluster, is_new_repository: bool) -> Result<(), Failure> {
+pub(super) fn check_cluster(named: &NamedCluster, is_new_repository: bool) -> Result<(), Failure> {
     check_mode(named)?;
     if named.cluster.leader_member().is_none() {
         return Err(refusal("the cluster has no leader"));
@@ -249,7 +249,7 @@ fn trial_request(
 }
 
 /// The members take turns, and each must find the mark of the first.
-async fn try_on_members(
+pub(super) async fn try_on_members(
     ctx: &mut Context,
     members: &[(&MemberName, &Member)],
     repository: Option<&RepositoryUrl>,

@@ -6,8 +6,8 @@ mod change;
 pub(super) mod diff;
 mod editor;
 mod pager;
-mod parameters;
-mod restart_hint;
+pub(super) mod parameters;
+pub(super) mod restart_hint;
 
 use std::fs::File;
 use std::path::Path;
@@ -114,18 +114,18 @@ async fn require_valid(
     problems.retain(|problem| !known.contains(problem));
     problems.extend(parameters::warnings(ctx, &named.cluster, before, after).await.unwrap_or_default());
     if problems.is_empty() {
-        Ok(())
+        super::apply::try_on_members(ctx, named, after).await
     } else {
         Err(Failure::Command(format!("Nothing was changed:\n{}", problems.join("\n"))))
     }
 }
 
-fn warn(ctx: &mut Context, warnings: &[String]) {
+pub(super) fn warn(ctx: &mut Context, warnings: &[String]) {
     warnings.iter().for_each(|warning| ctx.console.print_error(&format!("Warning: {warning}")));
 }
 
 /// It is no error, because the member may be about to join.
-fn unknown_preferred_leader(named: &NamedCluster, config: &Document) -> Option<String> {
+pub(super) fn unknown_preferred_leader(named: &NamedCluster, config: &Document) -> Option<String> {
     let name = config.get("preferred_leader").filter(|name| document::truthy(name)).map(document::scalar_text)?;
     let members = join_names(&named.cluster.members.keys().cloned().collect::<Vec<_>>());
     let hint = if members.is_empty() { members } else { format!("; the running members are {members}") };
@@ -147,14 +147,14 @@ async fn changed(
     }
     let (mut after, mut given) = (before.clone(), Document::new());
     if let Some(file) = args.text(REPLACE) {
-        let document = read(ctx, file).await?;
+        let document = read(ctx, file, mapping).await?;
         // A scheduled run with a file from git must not turn failover on during maintenance.
         after.retain(|key, _| key == "pause" && ctx.is_strict());
         document::patch(&mut after, &document);
         document::patch(&mut given, &document);
     }
     if let Some(file) = args.text(APPLY) {
-        let document = read(ctx, file).await?;
+        let document = read(ctx, file, mapping).await?;
         document::patch(&mut after, &document);
         document::patch(&mut given, &document);
     }
@@ -165,14 +165,14 @@ async fn changed(
     Ok((after, given))
 }
 
-/// A YAML mapping from a file, or from standard input for `-`.
-async fn read(ctx: &mut Context, file: &str) -> Result<Document, Failure> {
+/// Parses a file, or standard input for `-`.
+pub(super) async fn read<T>(ctx: &mut Context, file: &str, parse: fn(&str) -> Result<T, String>) -> Result<T, Failure> {
     let shown = if file == "-" { "standard input" } else { file };
     let text = match file {
         "-" => ctx.console.read_all().await.map_err(|error| Failure::Command(format!("{shown}: {error}")))?,
         file => read_file(Path::new(file))?,
     };
-    mapping(&text).map_err(|problem| Failure::Command(format!("{shown}: {problem}")))
+    parse(&text).map_err(|problem| Failure::Command(format!("{shown}: {problem}")))
 }
 
 fn read_file(file: &Path) -> Result<String, Failure> {

@@ -6,6 +6,7 @@ pub mod migrate;
 mod survey;
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 use tamada_config::dynamic::in_force;
@@ -95,7 +96,11 @@ pub(super) async fn read(ctx: &mut Context, args: &Args) -> Result<NamedCluster,
 
 /// The lines of `postgresql.pg_hba`. The agents do not apply a list without rules, so it counts as none.
 pub fn configured(config: &Document) -> Option<Vec<String>> {
-    let entries: Vec<String> = match config.get("postgresql")?.get("pg_hba")? {
+    list_at(config, "pg_hba")
+}
+
+fn list_at(config: &Document, key: &str) -> Option<Vec<String>> {
+    let entries: Vec<String> = match config.get("postgresql")?.get(key)? {
         Value::Array(items) => items.iter().map(scalar_text).collect(),
         other => vec![other.as_str()?.to_owned()],
     };
@@ -147,12 +152,50 @@ async fn plan(
             report.insert(0, format!("Copied {} rules from pg_hba.conf to the dynamic configuration", before.len()))
         }
     }
-    let verdicts = Survey::take(ctx, named, Some(&after)).await;
+    let verdicts = approval(ctx, named, &before, &after).await?;
+    Ok(Change::Write(json!({"postgresql": {"pg_hba": after}}), (report, verdicts)))
+}
+
+async fn approval(ctx: &Context, named: &NamedCluster, before: &[String], after: &[String]) -> Result<Survey, Failure> {
+    let verdicts = Survey::take(ctx, named, Some(after)).await;
     verdicts.require_approval()?;
     if after.iter().any(|text| members::is_in(text) && !before.contains(text)) {
         verdicts.require_all("An agent that does not know {members} could not load this rule")?;
     }
-    Ok(Change::Write(json!({"postgresql": {"pg_hba": after}}), (report, verdicts)))
+    Ok(verdicts)
+}
+
+/// The checks of `hba add`, for each list that a new configuration puts in force in some role.
+pub async fn check_edit(ctx: &mut Context, named: &NamedCluster, after: &Document) -> Result<(), Failure> {
+    const ROLES: [&str; 3] = ["pg_hba_primary", "pg_hba_replica", "pg_hba_standby_leader"];
+    let before = named.config_in_force();
+    let lists =
+        |key| [&before, after].map(|config| list_at(config, key).or_else(|| configured(config)).unwrap_or_default());
+    for [old, new] in BTreeSet::from(ROLES.map(lists)).into_iter().filter(|[old, new]| old != new) {
+        if new.is_empty() {
+            return Err(Failure::command(
+                "Without rules in postgresql.pg_hba, the old ones would stay, and new members get none",
+            ));
+        }
+        let added: Vec<_> =
+            (0..new.len()).filter(|at| !old.contains(&new[*at]) && !new[*at].starts_with('#')).collect();
+        for rule in added.iter().map(|at| &new[*at]) {
+            line::check(rule)
+                .map_err(|error| Failure::Command(format!("Cannot add '{}': {error}", line::masked(rule))))?;
+        }
+        let verdicts = approval(ctx, named, &old, &new).await?;
+        if ROLES.iter().all(|key| list_at(&before, key).is_none()) {
+            verdicts.require_no_override()?;
+        }
+        warn(ctx, old.is_empty().then(|| "this list replaces the rules in each member's pg_hba.conf".to_owned()));
+        for at in added {
+            let shadows = order::shadows(&new, at, &members::hosts(&named.cluster));
+            let whole = shadows.into_iter().find(|(_, shadow)| *shadow == Shadow::Whole);
+            warn(ctx, whole.map(|(by, _)| format!("'{}' has no effect after '{}'", new[at], line::masked(&new[by]))));
+            report_bypasses(ctx, &verdicts, &new[at]);
+        }
+    }
+    Ok(())
 }
 
 /// Says if a router lets clients past the new rule, or if the new rule lets a router's clients past a rejection.

@@ -1,5 +1,6 @@
 //! Dispatches to the commands, each of which has its own file.
 
+mod apply;
 mod backup;
 mod backups;
 mod backups_setup;
@@ -43,12 +44,14 @@ use crate::failure::Failure;
 use crate::members::NamedCluster;
 
 /// The commands that act on one Citus group, by default the configured one.
-const FOR_ONE_GROUP: [&str; 14] = [
+const FOR_ONE_GROUP: [&str; 16] = [
+    "apply",
     "backup",
     "backups setup",
     "backups stanza",
     "backups verify",
     "edit-config",
+    "export",
     "hba add",
     "hba remove",
     "member remove",
@@ -67,11 +70,13 @@ fn require_permitted(named: &NamedCluster, action: Action) -> Result<(), Failure
 
 pub async fn run(ctx: &mut Context, command: &str, args: &Args) -> Result<(), Failure> {
     ctx.console.group = ctx.group_or_own(args);
-    ctx.console.prints_data = ["edit-config", "hba list", "password show", "query", "show-config"].contains(&command);
+    ctx.console.prints_data =
+        ["edit-config", "export", "hba list", "password show", "query", "show-config"].contains(&command);
     if FOR_ONE_GROUP.contains(&command) {
         crate::formation::note_single_group(ctx, args);
     }
     match command {
+        "apply" => apply::run(ctx, args).await,
         "backup" => backup::run(ctx, args).await,
         "backups" => backups::run(ctx, args).await,
         "backups setup" => backups_setup::run(ctx, args).await,
@@ -83,6 +88,7 @@ pub async fn run(ctx: &mut Context, command: &str, args: &Args) -> Result<(), Fa
         "dsn" => dsn::run(ctx, args).await,
         "edit-config" => edit_config::run(ctx, args).await,
         "events" => events::list(ctx, args).await,
+        "export" => apply::export(ctx, args).await,
         "failover" => switchover::run(ctx, args, switchover::Action::Failover).await,
         "flush" => flush::run(ctx, args).await,
         "hba add" => hba::add(ctx, args).await,

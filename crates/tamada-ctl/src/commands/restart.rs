@@ -16,6 +16,7 @@ use crate::failure::Failure;
 use crate::members::NamedCluster;
 use crate::outcome::{self, Outcomes};
 use crate::selection::{self, Clusters, Selection, choose_by_role, join_names};
+pub use rolling::undisturbed_leader;
 
 /// Cancelling a scheduled restart takes the member no time.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);

@@ -6,7 +6,8 @@ use std::borrow::Cow;
 const PROGRAMS: [&str; 2] = ["tamadactl ", "patronictl "];
 
 /// The commands that would fail, or act on other groups, without the option. A subcommand precedes its parent.
-const COMMANDS: [&str; 33] = [
+const COMMANDS: [&str; 35] = [
+    "apply",
     "backup",
     "backups setup",
     "backups stanza",
@@ -16,6 +17,7 @@ const COMMANDS: [&str; 33] = [
     "dsn",
     "edit-config",
     "events",
+    "export",
     "failover",
     "flush",
     "hba add",

@@ -17,6 +17,8 @@ pub enum Action {
     /// Of a database role.
     RotatePassword,
     EditHba,
+    /// Of a file that differs from the cluster.
+    Apply,
     RollingRestart,
     BackupsSetup,
     BackupsStanza,
@@ -49,13 +51,14 @@ pub enum Ongoing {
 }
 
 impl Action {
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 14] = [
         Self::Switchover,
         Self::Restart,
         Self::Reinit,
         Self::Backup,
         Self::RotatePassword,
         Self::EditHba,
+        Self::Apply,
         Self::RollingRestart,
         Self::BackupsSetup,
         Self::BackupsStanza,
@@ -79,6 +82,7 @@ impl Action {
             Self::Backup         => [N,  Y,  Y,  N,  Y,  Y,  Y,  Y,  Y],
             Self::RotatePassword => [N,  Y,  Y,  N,  Y,  Y,  Y,  Y,  Y],
             Self::EditHba        => [Y,  Y,  Y,  Y,  Y,  Y,  Y,  Y,  Y],
+            Self::Apply          => [N,  Y,  N,  N,  Y,  Y,  Y,  Y,  Y],
             Self::RollingRestart => [N,  N,  N,  N,  Y,  Y,  Y,  Y,  N],
             Self::BackupsSetup   => [N,  N,  N,  N,  Y,  N,  Y,  Y,  N],
             Self::BackupsStanza  => [N,  N,  N,  N,  Y,  Y,  Y,  Y,  N],
@@ -109,6 +113,7 @@ impl Action {
             Self::Backup => "backup",
             Self::RotatePassword => "password rotate",
             Self::EditHba => "hba",
+            Self::Apply => "apply",
             Self::RollingRestart => "restart --rolling",
             Self::BackupsSetup => "backups setup",
             Self::BackupsStanza => "backups stanza",

@@ -10,6 +10,7 @@ mod backups_setup;
 mod beside;
 mod changes;
 mod connect;
+mod declared;
 mod fast_failover;
 mod hba;
 pub mod hosts;

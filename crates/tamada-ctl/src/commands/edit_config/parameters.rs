@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use tamada_config::dynamic;
 use tamada_model::{Cluster, Document, Member};
 use tamada_wire::diagnostics::Setting;
+use tamada_wire::parameters::PARAMETERS_PATH;
 
 use crate::commands::show_config::effective;
 use crate::context::{Context, Request};
@@ -16,12 +17,10 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// `None` without an answer: the edit must also work with Patroni, and while the members are down.
 pub async fn warnings(ctx: &Context, cluster: &Cluster, before: &Document, after: &Document) -> Option<Vec<String>> {
-    let is_new = |entry: &_| !parameters(before).any(|old| old == *entry);
-    let new: Document =
-        parameters(after).filter(is_new).map(|(_, name, value)| (name.clone(), value.clone())).collect();
+    let new = changed(before, after);
     let name = cluster.leader_name().or(cluster.members.keys().next()).filter(|_| !new.is_empty())?;
     let body = json!({"parameters": new});
-    let request = Request { method: Method::POST, path: "/tamada/parameters", body: Some(&body), timeout: TIMEOUT };
+    let request = Request { method: Method::POST, path: PARAMETERS_PATH, body: Some(&body), timeout: TIMEOUT };
     let reply: Value = serde_json::from_slice(&ctx.call(cluster.member(name)?, request).await.ok()?.body).ok()?;
     let warnings = reply["warnings"].as_array()?.iter().filter_map(Value::as_str);
     Some(warnings.map(|warning| format!("{name} would report: {warning}")).collect())
@@ -29,7 +28,7 @@ pub async fn warnings(ctx: &Context, cluster: &Cluster, before: &Document, after
 
 /// The warnings for new values that the leader's own file or variables override.
 pub async fn hidden(ctx: &Context, named: &NamedCluster, before: &Document, after: &Document) -> Vec<String> {
-    let new = parameters(after).filter(|entry| !parameters(before).any(|old| old == *entry));
+    let new = all(after).filter(|entry| !all(before).any(|old| old == *entry));
     let keys: Vec<_> = new.map(|(section, name, _)| format!("postgresql.{section}.{name}")).collect();
     if keys.is_empty() || tamada_leader(&named.cluster).is_none() {
         return Vec::new();
@@ -57,14 +56,20 @@ fn tamada_leader(cluster: &Cluster) -> Option<&Member> {
 /// The warning for a new value that the agent replaces. An old value may be kept on purpose, for when that ends.
 pub fn overridden(before: &Document, after: &Document, dcs: &str) -> Option<String> {
     const NAME: &str = "synchronized_standby_slots";
-    let mut new = parameters(after).filter(|entry| !parameters(before).any(|old| old == *entry));
+    let mut new = all(after).filter(|entry| !all(before).any(|old| old == *entry));
     let is_managed = || dynamic::shared_settings(&dynamic::in_force(after), dcs).0.manage_synchronized_standby_slots;
     (new.any(|(_, name, _)| name.eq_ignore_ascii_case(NAME)) && is_managed())
         .then(|| format!("manage_{NAME} is on, so the agent overrides {NAME} on PostgreSQL 17.7, 18.1 or later"))
 }
 
+/// The parameters that get a new value.
+pub fn changed(before: &Document, after: &Document) -> Document {
+    let is_new = |entry: &_| !all(before).any(|old| old == *entry);
+    all(after).filter(is_new).map(|(_, name, value)| (name.clone(), value.clone())).collect()
+}
+
 /// Each with its section, which may be that of a role, such as `parameters_primary`.
-fn parameters(config: &Document) -> impl Iterator<Item = (&String, &String, &Value)> {
+pub fn all(config: &Document) -> impl Iterator<Item = (&String, &String, &Value)> {
     let sections = config.get("postgresql").and_then(Value::as_object).into_iter().flatten();
     sections.filter(|(section, _)| section.starts_with("parameters")).flat_map(|(section, entries)| {
         entries.as_object().into_iter().flatten().map(move |(name, value)| (section, name, value))

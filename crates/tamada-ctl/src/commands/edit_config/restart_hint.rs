@@ -1,6 +1,6 @@
 //! Says which restart a change of the dynamic configuration needs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 use tamada_config::dynamic;
@@ -8,13 +8,21 @@ use tamada_model::document::scalar_text;
 use tamada_model::restart_parameters::{LimitChange, needs_restart};
 use tamada_model::{ChangedValue, Document, controlled};
 
+/// The changed built-in parameters that need a restart.
+pub fn names(before: &Document, after: &Document) -> BTreeSet<String> {
+    let (before, after) = (parameters(before), parameters(after));
+    let all = before.keys().chain(after.keys());
+    all.filter(|name| needs_restart(name) && before.get(*name) != after.get(*name)).cloned().collect()
+}
+
 /// `None` if no built-in parameter that needs a restart has changed. `command` applies the change. The values
 /// of `unapplied` in `before` are not in force.
 pub fn describe(before: &Document, after: &Document, unapplied: &[String], command: &str) -> Option<String> {
+    let changed = names(before, after);
     let (before, after) = (parameters(before), parameters(after));
     let value = |of: &BTreeMap<String, String>, name: &str| of.get(name).cloned().unwrap_or_default();
-    let changes: BTreeMap<&str, ChangedValue> = (before.keys().chain(after.keys()))
-        .filter(|name| needs_restart(name) && before.get(*name) != after.get(*name))
+    let changes: BTreeMap<&str, ChangedValue> = changed
+        .iter()
         .map(|name| (name.as_str(), ChangedValue { old: value(&before, name), new: value(&after, name) }))
         .collect();
     if changes.is_empty() {

@@ -120,7 +120,7 @@ fn without_stopped(mut named: NamedCluster) -> NamedCluster {
 
 /// In pause, or while `/sync` is outdated, no member would replace a leader whose restart fails. A switchover would
 /// replace a scheduled one.
-fn undisturbed_leader(named: &NamedCluster) -> Result<&MemberName, String> {
+pub fn undisturbed_leader(named: &NamedCluster) -> Result<&MemberName, String> {
     if let Some(blocker) = named.cluster.operation_blocker(Action::RollingRestart) {
         return Err(blocker.to_string());
     }

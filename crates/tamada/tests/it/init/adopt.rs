@@ -129,6 +129,7 @@ fn a_debian_server_waits_for_the_voters_restarts_once_and_can_be_rewound() {
         let client =
             "psql -w -c '' 'postgres://app:app@10.0.0.1:5433/postgres?sslmode=verify-full&sslrootcert=etc/ca.crt'";
         hosts.succeeds(2, client);
+        hosts.succeeds(0, "tamadactl export | tamadactl apply - --check --prune");
 
         hosts.cluster.kill_host(0);
         wait("db2 is promoted", || hosts.run(1, &psql("insert into t values (2)")).ok());

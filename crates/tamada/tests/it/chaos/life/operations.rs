@@ -60,6 +60,8 @@ impl Op {
             Action::Backup => &[Self::Backup, Self::Verify],
             Action::RotatePassword => &[Self::Rotate],
             Action::EditHba => &[Self::Hba],
+            // Its write is that of `Reconfigure`.
+            Action::Apply => &[],
             Action::RollingRestart => &[Self::Rolling],
             Action::BackupsSetup => &[Self::Setup],
             Action::BackupsStanza => &[Self::Stanza],

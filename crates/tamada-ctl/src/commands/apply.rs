@@ -1,0 +1,171 @@
+//! `export` and `apply`: the dynamic configuration as a file, and converging on such a file.
+//!
+//! All checks precede the one compare-and-swap. What follows it depends only on the members' state, so a second run
+//! continues an interrupted one.
+
+mod file;
+mod members;
+mod merge;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+
+use serde_json::json;
+use tamada_config::backup_repository::{set_up, url};
+use tamada_config::dynamic;
+use tamada_config::secrets::{Keys, Name, Sealed};
+use tamada_dcs::{Change, key};
+use tamada_model::{Action, Document, shell_word};
+
+use super::backups_setup::{self, refusal};
+use super::edit_config::{self, diff, parameters, restart_hint, warn};
+use super::{config_key, hba, require_permitted, restart};
+use crate::cli::{Args, CHECK, DECLARED, FORCE, PRUNE, RESTART, ROLLING};
+use crate::context::{Context, update_failure};
+use crate::failure::Failure;
+use crate::members::NamedCluster;
+use merge::Merge;
+
+/// The exit code of `--check`.
+const WOULD_CHANGE: u8 = 3;
+
+pub async fn export(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
+    let named = hba::read(ctx, args).await?;
+    let text = file::export(&named.config_in_force(), has_webhook(ctx, &named));
+    ctx.console.print_result(&text, [("file", json!(format!("{text}\n")))]);
+    Ok(())
+}
+
+/// A host that lacks the key cannot tell a removed webhook from a stored one.
+fn has_webhook(ctx: &Context, named: &NamedCluster) -> bool {
+    let sealed = Sealed::of(&named.cluster);
+    let secrets = sealed.open(&Keys::of(ctx.local_config().document()));
+    secrets.get(Name::Webhook).map_or(sealed.key_id(Name::Webhook).is_some(), |entry| !entry.value.is_empty())
+}
+
+pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
+    ctx.console.report.is_strict = true;
+    ctx.console.report.set("diff", "");
+    ctx.console.report.set("pending_restart", json!([]));
+    let declared = edit_config::read(ctx, args.text(DECLARED).unwrap_or_default(), file::parse).await?;
+    let named = hba::read(ctx, args).await?;
+    let (before, after) = (named.config_in_force(), wanted(ctx, &named, &declared, args.flag(PRUNE))?);
+    let (differs, is_new_repository) = (after != before, url(&after).is_some() && url(&after) != url(&before));
+    let mut restarts = restart_hint::names(&before, &after);
+    restarts.extend((is_new_repository && url(&before).is_none()).then(|| "archive_mode".to_owned()));
+    if differs {
+        let diff = diff::unified(&file::text(&before), &file::text(&after));
+        ctx.console.print_result(&diff, [("diff", json!(diff))]);
+        require_permitted(&named, Action::Apply)?;
+        require_none(&dynamic::new_mistakes(&before, &after, ctx.dcs_config()?.section()))?;
+        try_on_members(ctx, &named, &after).await?;
+        warn(ctx, &Vec::from_iter(edit_config::unknown_preferred_leader(&named, &after)));
+        let mut hidden = parameters::hidden(ctx, &named, &before, &after).await;
+        hidden.extend(parameters::overridden(&before, &after, ctx.dcs_config()?.section()));
+        warn(ctx, &hidden);
+        if args.flag(RESTART) && !restarts.is_empty() {
+            restart::undisturbed_leader(&named)
+                .map_err(|cause| refusal(format!("--restart cannot proceed: {cause}")))?;
+        }
+        if is_new_repository {
+            backups_setup::check_cluster(&named, true)?;
+        }
+    }
+    if args.flag(CHECK) {
+        // The change may be what solves a problem.
+        let now = members::await_applied(ctx, &named, false).await?;
+        warn(ctx, &[now.warnings, now.problems].concat());
+        restarts.extend(now.pending_restart);
+        let would_change = differs || args.flag(RESTART) && !restarts.is_empty();
+        ctx.console.report.note_change(would_change);
+        ctx.console.report.success_code = if would_change { WOULD_CHANGE } else { 0 };
+        ctx.console.print(if would_change { "The cluster would change" } else { "No difference" });
+        name_restarts(ctx, &named, restarts);
+        return Ok(());
+    }
+    if is_new_repository {
+        backups_setup::try_on_members(ctx, &backups_setup::members(&named), url(&after).as_ref(), None).await?;
+    }
+    if differs {
+        store(ctx, &named, &after).await?;
+    }
+    ctx.console.print(if differs { "Configuration changed" } else { "Configuration not changed" });
+    let mut pending = await_in_force(ctx, &named, differs).await?;
+    if args.flag(RESTART) && !pending.is_empty() {
+        restart::run(ctx, &args.clone().with_group(named.group).with_flag(ROLLING).with_flag(FORCE)).await?;
+        pending = await_in_force(ctx, &named, false).await?;
+        if !pending.is_empty() {
+            ctx.fail_if_strict("A restart is still pending; repeat the command");
+        }
+    }
+    name_restarts(ctx, &named, pending);
+    Ok(())
+}
+
+fn wanted(ctx: &mut Context, named: &NamedCluster, file: &file::Declared, prunes: bool) -> Result<Document, Failure> {
+    let before = named.config_in_force();
+    let Merge { mut after, mut warnings, errors, .. } = Merge::new(&before, file, prunes);
+    require_none(&errors)?;
+    if let Some(repository) = url(&after).filter(|new| Some(new) != url(&before).as_ref()) {
+        // The file wins over the defaults of a set-up, as it will in the next run.
+        after = Merge::new(&set_up(&after, &named.scope, named.group, Some(&repository)), file, prunes).after;
+    }
+    if file.has_webhook && !has_webhook(ctx, named) {
+        warnings.push(format!("the cluster has no webhook; `{} notify webhook -` stores one", ctx.prog));
+    }
+    warn(ctx, &warnings);
+    Ok(after)
+}
+
+/// Has the members try the parameters and rules that change.
+pub async fn try_on_members(ctx: &mut Context, named: &NamedCluster, after: &Document) -> Result<(), Failure> {
+    let after = dynamic::resolve(after, &named.config_in_force()).in_force;
+    require_none(&members::try_parameters(ctx, named, &after).await)?;
+    hba::check_edit(ctx, named, &after).await
+}
+
+fn require_none(errors: &[String]) -> Result<(), Failure> {
+    match errors {
+        [] => Ok(()),
+        _ => Err(Failure::Command(format!("Nothing was changed:\n  {}", errors.join("\n  ")))),
+    }
+}
+
+async fn store(ctx: &mut Context, named: &NamedCluster, after: &Document) -> Result<(), Failure> {
+    let written = ctx.update(named, key::Config, async |_, now| {
+        require_permitted(&now, Action::Apply)?;
+        match now.config_in_force() {
+            config if config == *after => Ok(Change::Keep(())),
+            config if config == named.config_in_force() => {
+                Ok(Change::Write(dynamic::resolve(after, &config).to_store, ()))
+            }
+            _ => Err(config_key::edited_concurrently()),
+        }
+    });
+    written.await.map_err(|error| update_failure(error, "Changing the configuration"))
+}
+
+/// Waits until the members use the stored configuration, and returns the parameters that need a restart.
+async fn await_in_force(ctx: &mut Context, named: &NamedCluster, is_new: bool) -> Result<BTreeSet<String>, Failure> {
+    ctx.if_interrupted = Some(Failure::command("Interrupted; the configuration is stored, and a second run continues"));
+    let outcome = members::await_applied(ctx, named, is_new).await?;
+    warn(ctx, &outcome.warnings);
+    ctx.console.report.set("pending_restart", json!(outcome.pending_restart));
+    if outcome.problems.is_empty() {
+        return Ok(outcome.pending_restart);
+    }
+    let message = format!("The configuration is stored, but not in force:\n  {}", outcome.problems.join("\n  "));
+    Err(Failure::Command(message).with_hints([format!("the agents keep trying; see `{} doctor`", ctx.prog)]))
+}
+
+fn name_restarts(ctx: &mut Context, named: &NamedCluster, names: BTreeSet<String>) {
+    ctx.console.report.set("pending_restart", json!(names));
+    if !names.is_empty() {
+        let (names, scope) = (Vec::from_iter(names).join(", "), shell_word(&named.scope));
+        ctx.console.print(format!(
+            "Needs a restart: {names}. --restart does that, or: {} restart {scope} --rolling",
+            ctx.prog
+        ));
+    }
+}

@@ -1,0 +1,72 @@
+//! `tamadactl export` and `tamadactl apply`.
+
+use serde_json::{Value, json};
+
+use super::backups_setup::{archive_wal, directory, leader, sql};
+use super::hosts::Hosts;
+
+fn apply(hosts: &Hosts, file: &str, options: &str, code: u8) -> Value {
+    std::fs::write(hosts.home(2).join("cluster.yml"), file).unwrap();
+    let output = hosts.succeeds(2, &format!("tamadactl apply - {options} --format json <cluster.yml; echo $?"));
+    let (object, found) = output.trim().rsplit_once('\n').unwrap();
+    assert_eq!(found, code.to_string(), "{file} {options}: {object}");
+    serde_json::from_str(object).unwrap()
+}
+
+fn refusals_change_nothing(hosts: &Hosts) {
+    let export = hosts.succeeds(0, "tamadactl export");
+    for (settings, expected) in [
+        ("parameters: {work_mme: 8MB}", "unrecognized configuration parameter"),
+        ("parameters_replica: {work_mem: lots}", "invalid value"),
+        ("parameters: {shared_preload_libraries: absent}", "\"absent\""),
+        ("parameters: {shared_preload_libraries: pg_stat_statements, pg_stat_statements.max: x}", "statements.max"),
+        ("parameters: {shared_buffers: 7TB}", "of shared memory"),
+        ("parameters: {superuser_reserved_connections: 200}", "less than"),
+        ("parameters_primary: {ssl: off}", "lock the agents out"),
+        ("pg_hba: [host a a all scram]", "invalid authentication method"),
+        ("pg_hba_replica: [host a a all md5]", "lock the agents out"),
+        ("pg_hba: null", "new members"),
+    ] {
+        let result = apply(hosts, &format!("check_timeline: true\npostgresql:\n  {settings}"), "", 1);
+        assert!(result["changed"] == false && result["error"].as_str().unwrap().contains(expected), "{result}");
+    }
+    super::refused(hosts, "tamadactl edit-config --force --strict -p shared_buffers=7TB", "Nothing was changed");
+    assert_eq!(apply(hosts, &export, "--check --prune --restart", 0)["changed"], false);
+}
+
+#[test]
+fn a_file_is_checked_applied_everywhere_and_changes_nothing_the_second_time() {
+    Hosts::with_a_past(|mut hosts| {
+        refusals_change_nothing(&hosts);
+        let file = format!(
+            "backup: {{repository: {}}}\npostgresql:\n  pg_hba: [hostssl app app all md5]\n  parameters:\n    \
+             shared_preload_libraries: pg_stat_statements\n    pg_stat_statements.max: 200\n",
+            directory(&hosts, "shared")
+        );
+        assert!(apply(&hosts, &file, "--check", 3)["diff"].as_str().unwrap().contains("-    work_mem: 7MB"));
+        assert_eq!(apply(&hosts, &file, "", 0)["pending_restart"], json!(["archive_mode", "shared_preload_libraries"]));
+        (0..2).for_each(|host| assert_eq!(sql(&hosts, host, "show work_mem"), "4MB"));
+        apply(&hosts, &file, "--check", 0);
+        apply(&hosts, &file, "--check --restart", 3);
+        for changed in [true, false] {
+            let result = apply(&hosts, &file, "--restart", 0);
+            assert!(result["changed"] == changed && result["pending_restart"] == json!([]), "{result}");
+        }
+        (0..2).for_each(|host| assert_eq!(sql(&hosts, host, "show pg_stat_statements.max"), "200"));
+        let primary = leader(&hosts);
+        sql(&hosts, primary, "create table t ()");
+        archive_wal(&hosts, primary);
+
+        let export = hosts.succeeds(0, "tamadactl export");
+        assert!(export.contains("synchronous_mode: quorum") && export.contains("{members}"), "{export}");
+        let with = |parameter: &str| export.replace("  parameters:\n", &format!("  parameters:\n    {parameter}\n"));
+        sql(&hosts, primary, "alter system set temp_buffers = '9MB'");
+        assert_eq!(apply(&hosts, &with("temp_buffers: 10MB"), "", 1)["changed"], true);
+        hosts.succeeds(0, "tamadactl pause --wait");
+        assert_eq!(apply(&hosts, &with("shared_buffers: 64MB"), "--restart", 1)["changed"], false);
+        hosts.cluster.kill_host(1 - primary);
+        assert_eq!(apply(&hosts, &with("work_mem: 5MB"), "", 0)["changed"], true);
+        assert_eq!(sql(&hosts, primary, "show work_mem"), "5MB");
+        assert!(hosts.succeeds(2, "tamadactl show-config").contains("pause: true"));
+    });
+}
