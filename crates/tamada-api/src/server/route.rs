@@ -115,7 +115,7 @@ impl Route {
             ("POST", _) if path == DIAGNOSTICS_PATH => Write::Inquire(Inquiry::FullDiagnostics),
             ("POST", _) if path == SETTINGS_PATH => Write::Inquire(Inquiry::Settings),
             ("POST", _) if path == EQUIVALENCE_PATH => Write::Inquire(Inquiry::Equivalence),
-            ("POST", _) if path == tamada_wire::parameters::PARAMETERS_PATH => Write::TryParameters,
+            ("POST", _) if path == "/tamada/parameters" => Write::TryParameters,
             ("POST", _) if path == EVENTS_PATH => Write::MergeEvents,
             ("POST", _) if path == NOTIFY_TEST_PATH => Write::NotifyTest,
             ("POST", _) if path == "/tamada/upgrade/manifest" => Write::Manifest,
