@@ -25,7 +25,7 @@ bootstrap:
         archive_command: pgbackrest --stanza=main archive-push %p
       recovery_conf:
         restore_command: pgbackrest --stanza=main archive-get %f "%p"
-  initdb: [{encoding: UTF8}, data-checksums]
+  initdb: [{encoding: UTF8}, {auth-host: scram-sha-256}, data-checksums]
   # The shell discards the connection string that is appended to this command.
   post_bootstrap: sh -c 'pgbackrest --stanza=main stanza-create'
 

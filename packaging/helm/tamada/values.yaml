@@ -33,7 +33,7 @@ config:
       max_timelines_history: 100
       postgresql:
         use_pg_rewind: true
-    initdb: [{encoding: UTF8}, data-checksums]
+    initdb: [{encoding: UTF8}, {auth-host: scram-sha-256}, data-checksums]
   postgresql:
     data_dir: /var/lib/postgresql/data
     use_unix_socket: true
