@@ -78,13 +78,15 @@ pub(crate) fn environment(command: &mut Command, ignore_pid: Option<i32>) {
 /// Runs in the intermediate process and forks again. The parent writes the pid and exits; the child returns and is
 /// exec'ed.
 fn detach(pipe: i32) -> io::Result<()> {
+    // The kernel reads whole registers, and an `int` argument defines only half of one.
+    const NULL: libc::c_long = 0;
     // SAFETY: plain system calls that share no memory. The raw clone is a fork without the atfork handlers that
     // libraries may have registered.
     unsafe {
         if libc::setsid() == -1 {
             return Err(io::Error::last_os_error());
         }
-        match libc::syscall(libc::SYS_clone, libc::SIGCHLD, 0, 0, 0, 0) as i32 {
+        match libc::syscall(libc::SYS_clone, libc::c_long::from(libc::SIGCHLD), NULL, NULL, NULL, NULL) as i32 {
             -1 => Err(io::Error::last_os_error()),
             0 => Ok(()),
             pid => {

@@ -168,7 +168,7 @@ cd "${0%/*}" && mount -t proc proc /proc && ip link set lo up
 mkdir -p /dev/shm && mount -t tmpfs shm /dev/shm
 if [ -e first.log ]; then touch was-reset; echo o >/proc/sysrq-trigger; sleep 60; fi
 module=/usr/lib/uml/modules/$(uname -r)/kernel/drivers/watchdog/softdog.ko
-perl -e 'open F, "<", shift; $with = "nowayout=0"; exit syscall 313, fileno F, $with, 0' $module || exit
+perl -e 'open F, "<", shift; $with = "nowayout=0"; exit syscall @FINIT_MODULE@, fileno F, $with, 0' $module || exit
 chmod 666 /dev/watchdog1
 lead() {
     setpriv --reuid $(stat -c %u .) --regid $(stat -c %g .) --clear-groups ./tamada run a.yml 2>$1.log &
@@ -199,7 +199,7 @@ fn a_kernel_resets_a_machine_only_if_its_leader_froze() {
 
     cluster.write_configuration(0, "watchdog: {mode: required, device: /dev/watchdog1}");
     let machine = cluster.base.join("machine.sh");
-    write_script(&machine, MACHINE);
+    write_script(&machine, &MACHINE.replace("@FINIT_MODULE@", &libc::SYS_finit_module.to_string()));
     let init = format!("init={}", machine.display());
     let arguments =
         ["mem=512M", "root=/dev/root", "rootfstype=hostfs", "rw", "quiet", "con=null", "con0=null,fd:2", &init, "--"];
