@@ -4,7 +4,7 @@
 #   make quick         the lints, and the tests that need no server, in about three minutes
 #   make test          everything that must pass before a commit
 #   make test-all      the same, and the slow tests: faults and mixed clusters with Patroni on each DCS; the packages
-#   make dist          the .deb and .rpm packages and a tarball, in target/dist
+#   make dist          the .deb and .rpm packages and a tarball, in target/dist; DIST_ARCH=arm64 builds for that
 #   make docs          the manual as a book, in target/book
 #   make bench         Tamada beside Patroni, for about five hours; writes the tables and the chart of docs/performance.md
 #   make chaos         real clusters under faults, for twenty minutes; SCENARIO=14 runs only that one;

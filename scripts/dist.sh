@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
-# What `make dist` runs: builds the .deb and .rpm packages, the tarball and their checksums, for this machine's
-# architecture. They need a C library and a libssl at least as new as this machine's.
+# What `make dist` runs: builds the .deb and .rpm packages, the tarball and their checksums.
 #
-#   DIST_DIR              where to write; default: target/dist
+#   DIST_ARCH             amd64 or arm64; default: this machine's. docs/start/platforms.md has what a cross build needs
+#   DIST_GLIBC            the oldest glibc to run on, and DIST_OPENSSL likewise; default: see libraries.sh
+#   DIST_DIR              where to write; default: target/dist, or target/dist-ARCH for another architecture
 #   DIST_BINARY           a ready binary to package, instead of a release build
 #   DIST_MANPAGES_BINARY  the same for the example manpages, which generates the man pages and completions
 #   DIST_MAINTAINER       the packages' maintainer, as `Name <address>`; default: an address that cannot exist
@@ -13,10 +14,25 @@ cd "$(dirname "$0")/.."
 find_cargo
 umask 022
 
+case ${DIST_ARCH:-} in
+  '') architecture=$(dpkg --print-architecture) machine=$(uname -m) ;;
+  amd64 | x86_64) architecture=amd64 machine=x86_64 ;;
+  arm64 | aarch64) architecture=arm64 machine=aarch64 ;;
+  *) fail "DIST_ARCH is $DIST_ARCH; expected amd64 or arm64." ;;
+esac
+# The prefix of the cross tools, and Rust's target. Both are empty in a native build.
+cross='' triple=''
+if [ "$machine" != "$(uname -m)" ]; then
+  cross=$machine-linux-gnu triple=$machine-unknown-linux-gnu
+  have "$cross-gcc" || fail "$cross-gcc is missing. docs/start/platforms.md has what a build for $architecture needs."
+fi
+
 target=${CARGO_TARGET_DIR:-target}
-out=$(realpath -m "${DIST_DIR:-$target/dist}")
+out=$(realpath -m "${DIST_DIR:-$target/dist${cross:+-$architecture}}")
 maintainer=${DIST_MAINTAINER:-Local build <nobody@tamada.invalid>}
 version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)
+patroni_version=$(sed -n 's/.* const COMPATIBLE: .* = "\(.*\)";/\1/p' crates/tamada-model/src/version.rs)
+[ -n "$patroni_version" ] || fail "crates/tamada-model/src/version.rs has no constant COMPATIBLE."
 homepage=${DIST_HOMEPAGE:-}
 # The same commit and binary give the same files.
 SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct 2>/dev/null || date +%s)}
@@ -28,7 +44,7 @@ trap 'rm -rf "$work"' EXIT
 stage_common() { # DIR
   local share=$1/share doc=$1/share/doc/tamada
   install -d "$1/bin"
-  strip --remove-section=.comment --remove-section=.note -o "$1/bin/tamada" "$DIST_BINARY"
+  "${cross:+$cross-}strip" --remove-section=.comment --remove-section=.note -o "$1/bin/tamada" "$DIST_BINARY"
   chmod 755 "$1/bin/tamada"
   ln -s tamada "$1/bin/tamadactl"
   install -D -m 644 -t "$1/lib/systemd/system" packaging/systemd/*.{service,socket}
@@ -39,7 +55,7 @@ stage_common() { # DIR
   install -D -m 644 -t "$share/tamada/monitoring" monitoring/{alerts.yml,grafana-dashboard.json}
   install -D -m 644 -t "$doc/examples" packaging/tamada.sample.yml packaging/systemd/vip.conf
   install -m 644 CHANGELOG.md "$doc"
-  scripts/licenses.sh | gzip -9n >"$doc/THIRD-PARTY-LICENSES.gz"
+  LICENSES_TARGET=$triple scripts/licenses.sh | gzip -9n >"$doc/THIRD-PARTY-LICENSES.gz"
   cp -r --no-preserve=mode docs "$doc/manual"
 }
 
@@ -62,15 +78,9 @@ stage_compat() { # DIR PATRONI_CONFIGURATION
 }
 
 fill_in() { # TEMPLATE [SIZE]
-  sed -e "s|@VERSION@|$version|; s|@PATRONI_VERSION@|$patroni_version|; s|@ARCHITECTURE@|$(dpkg --print-architecture)|" \
-    -e "s|@MAINTAINER@|$maintainer|; s|@HOMEPAGE@|$homepage|; s|@LIBRARIES@|$libraries|; s|@SIZE@|${2:-}|" \
+  sed -e "s|@VERSION@|$version|; s|@PATRONI_VERSION@|$patroni_version|; s|@ARCHITECTURE@|$architecture|" \
+    -e "s|@MAINTAINER@|$maintainer|; s|@HOMEPAGE@|$homepage|; s/@LIBRARIES@/$libraries/; s|@SIZE@|${2:-}|" \
     -e "s|@HOLDER@|$(sed -n 's/^Copyright (c) //p' LICENSE-MIT)|" -e '/^\(Homepage\|Source\): $/d' "$1"
-}
-
-debian_libraries() {
-  mkdir "$work/debian"
-  touch "$work/debian/control"
-  (cd "$work" && dpkg-shlibdeps -O common/bin/tamada 2>/dev/null | sed 's/^shlibs:Depends=//')
 }
 
 pack_deb() { # PACKAGE
@@ -123,19 +133,18 @@ build_rpms() {
   cp -a "$work/common" "$tree/usr"
   install -D -m 644 -t "$tree/usr/share/licenses/tamada" LICENSE-*
   stage_compat "$tree/usr" /etc/patroni/patroni.yml
-  rpmbuild -bb --quiet packaging/rpm/tamada.spec \
+  rpmbuild -bb --quiet --target "$machine-linux" packaging/rpm/tamada.spec \
     -D "_topdir $work/rpm" -D "_dbpath $work/rpm/db" -D "_rpmdir $work/out" -D "_buildhost localhost" \
     -D '_build_name_fmt %%{NAME}-%%{VERSION}-%%{RELEASE}.%%{ARCH}.rpm' \
     -D 'use_source_date_epoch_as_buildtime 1' -D 'clamp_mtime_to_source_date_epoch 1' \
     -D "tamada_tree $tree" -D "tamada_version $version" -D "tamada_patroni_version $patroni_version" \
     ${homepage:+-D "tamada_homepage $homepage"} -D "tamada_maintainer $maintainer" \
-    -D "tamada_date $(date -u -d "@$SOURCE_DATE_EPOCH" '+%a %b %d %Y')"
+    -D "tamada_date $(date -u -d "@$SOURCE_DATE_EPOCH" '+%a %b %d %Y')" >/dev/null
 }
 
 # To be unpacked in /usr/local, where systemd and man look too.
 build_tarball() {
-  local name
-  name=tamada-$version-linux-$(uname -m)
+  local name=tamada-$version-linux-$machine
   cp -a "$work/common" "$work/$name"
   install -m 644 LICENSE-* "$work/$name/share/doc/tamada"
   sed -i 's|=/usr/bin/tamada |=/usr/local/bin/tamada |' "$work/$name"/lib/systemd/system/*
@@ -143,9 +152,30 @@ build_tarball() {
     gzip -n >"$work/out/$name.tar.gz"
 }
 
-if [ -z "${DIST_BINARY:-}" ]; then
+build_binary() (
+  if [ -n "$cross" ]; then
+    export CARGO_BUILD_TARGET=$triple "CARGO_TARGET_${machine^^}_UNKNOWN_LINUX_GNU_LINKER=$cross-gcc"
+    export PKG_CONFIG_ALLOW_CROSS=1 PKG_CONFIG_LIBDIR=${PKG_CONFIG_LIBDIR:-/usr/lib/$cross/pkgconfig}
+    pkg-config --exists openssl || fail "libssl-dev:$architecture is missing; see docs/start/platforms.md."
+  fi
   cargo build --release --locked -p tamada
-  DIST_BINARY=$target/release/tamada
+)
+
+check_binary() {
+  local found
+  found=$(readelf --file-header "$DIST_BINARY" | sed -n 's/^ *Machine:.* //p' | tr 'A-Z-' 'a-z_')
+  case $machine in
+    x86_64 | aarch64) [ "$found" = "$machine" ] || fail "$DIST_BINARY is for $found, not $machine; set DIST_ARCH." ;;
+  esac
+  # This machine cannot run it.
+  if [ -n "$cross" ]; then return; fi
+  found=$(exec -a tamada "$DIST_BINARY" --version)
+  [ "$found" = "tamada $version" ] || fail "$DIST_BINARY is $found, but this checkout is version $version."
+}
+
+if [ -z "${DIST_BINARY:-}" ]; then
+  build_binary
+  DIST_BINARY=$target/${triple:+$triple/}release/tamada
 fi
 if [ -z "${DIST_MANPAGES_BINARY:-}" ]; then
   # It is not packaged, and an unoptimized build takes a fraction of the time.
@@ -153,14 +183,11 @@ if [ -z "${DIST_MANPAGES_BINARY:-}" ]; then
   DIST_MANPAGES_BINARY=$target/demo/examples/manpages
 fi
 [ -x "$DIST_BINARY" ] || fail "DIST_BINARY is not a program: $DIST_BINARY"
-found=$(exec -a tamada "$DIST_BINARY" --version)
-[ "$found" = "tamada $version" ] || fail "$DIST_BINARY is $found, but this checkout is version $version."
-patroni_version=$(exec -a patroni "$DIST_BINARY" --version)
-patroni_version=${patroni_version#patroni }
+libraries=$(scripts/libraries.sh "$DIST_BINARY")
+check_binary
 
 mkdir "$work/out"
 stage_common "$work/common"
-libraries=$(debian_libraries)
 build_debs
 build_rpms
 build_tarball

@@ -1,15 +1,17 @@
 #!/usr/bin/env bash
 # Prints the third-party crates that the binary depends on, with their licenses, and then each distinct license text.
 # With --check, it only fails unless each crate can be used under a permissive license.
+# LICENSES_TARGET names the Rust target of a cross build.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/lib.sh
 find_cargo
 export LC_ALL=C
+platform=${LICENSES_TARGET:-$(rustc -vV | sed -n 's/^host: //p')}
 
 # Procedural macros, build dependencies and dev-dependencies are not linked.
 linked_crates() {
-  cargo metadata --locked --format-version 1 --filter-platform "$(rustc -vV | sed -n 's/^host: //p')" | jq -r '
+  cargo metadata --locked --format-version 1 --filter-platform "$platform" | jq -r '
     INDEX(.packages[]; .id) as $packages
     | INDEX(.resolve.nodes[]; .id) as $nodes
     | def dependencies: $nodes[.].deps[] | select(any(.dep_kinds[]; .kind == null)) | .pkg

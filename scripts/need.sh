@@ -17,7 +17,7 @@
 #   pip       Python's installer, which fetches Patroni for one test
 #   drivers   a Java compiler, and a Python that can install drivers and Patroni
 #   bench     the same, wrk and Node.js
-#   packaging   dpkg-shlibdeps, rpmbuild and jq, for `make dist`
+#   packaging   readelf, rpmbuild and jq, for `make dist`
 #   containers  debootstrap, systemd-nspawn, lintian, rpmlint and Podman, for `make package-test`
 #   kernel    User-mode Linux, for the test of a kernel's watchdog; only where the distribution has it
 #
@@ -105,7 +105,7 @@ need() {
       if ! /usr/bin/python3 -c 'import ensurepip' 2>/dev/null; then missing+=(python3-venv); fi
       ;;
     packaging)
-      want dpkg-shlibdeps dpkg-dev
+      want readelf binutils
       want rpmbuild rpm
       want jq jq
       ;;
