@@ -24,3 +24,31 @@ jobs:
         with:
           init-shell: none
       - run: .ci/run
+
+  packages:
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - {architecture: amd64, runner: ubuntu-24.04}
+          - {architecture: arm64, runner: ubuntu-24.04-arm}
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+      # A binary that is linked with the runner's own glibc would not start on RHEL 9.
+      - name: Build on Debian 12
+        run: >-
+          docker run --rm --volume "$PWD:/src" --workdir /src --env "SOURCE_DATE_EPOCH=$(git log -1 --format=%ct)"
+          rust:1.95-bookworm make dist
+      - name: Install on the oldest and newest distributions
+        run: |
+          try() { docker run --rm --volume "$PWD/target/dist:/dist:ro" "$1" sh -ec "$2; tamada --version"; }
+          try almalinux:9 'dnf install --assumeyes /dist/*.rpm'
+          for image in ubuntu:22.04 ubuntu:24.04 debian:13; do
+            try "$image" 'apt-get update; apt-get install --yes /dist/*.deb'
+          done
+      - uses: actions/upload-artifact@v4
+        with:
+          name: packages-${{ matrix.architecture }}
+          path: target/dist
