@@ -51,7 +51,7 @@ stage_common() { # DIR
   install -D -m 644 packaging/sysusers.conf "$1/lib/sysusers.d/tamada.conf"
   "$DIST_MANPAGES_BINARY" "$share"
   gzip -9n "$share"/man/man1/*
-  install -D -m 644 -t "$share/tamada" crates/tamada-api/openapi.yaml
+  install -D -m 644 -t "$share/tamada" crates/tamada-api/openapi.yaml packaging/cluster.schema.json
   install -D -m 644 -t "$share/tamada/monitoring" monitoring/{alerts.yml,grafana-dashboard.json}
   install -D -m 644 -t "$doc/examples" packaging/tamada.sample.yml packaging/systemd/vip.conf
   install -m 644 CHANGELOG.md "$doc"
