@@ -420,7 +420,7 @@ codes! {
     ConnectionsExhausted "connections-exhausted" doctor(Lasting, "warning; critical for the leader",
         "A member has no free connection slot, or only reserved ones."),
     CrashLoop "crash-loop" doctor(Lasting, "warning; critical for the leader",
-        "PostgreSQL has [crashed five times](stalls.md#crash-loops), and never ran for five minutes in between."),
+        "PostgreSQL [keeps crashing](stalls.md#crash-loops), or has just had a `PANIC`."),
     HbaDiffers "hba-differs" doctor(Lasting, "warning",
         "A possible leader has other [rules for clients](#what-is-tried) than the leader."),
     HbaOverridden "hba-overridden" doctor(Lasting, "warning",

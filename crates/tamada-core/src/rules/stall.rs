@@ -83,10 +83,17 @@ pub fn remedy(check: &Overdue, view: &View<'_>) -> Remedy {
 
 /// Whether the peer is known to be free of this fault. For one that may replicate, that takes a login between two
 /// failures here. A later one proves nothing: the cure replicates too, and the peer may only have noticed it first.
-pub fn is_spared(peer: &PeerResponse, check: &Overdue) -> bool {
+/// A crash lasts until the server is back.
+pub fn is_spared(peer: &PeerResponse, check: &Overdue, view: &View<'_>) -> bool {
     let Some(since_last) = check.awaited.since_last() else { return true };
-    let during = since_last + POLL_INTERVAL..check.waited;
+    let lasts = is_crash_loop(check) && view.live().is_none();
+    let min_age = if lasts { Duration::ZERO } else { since_last + POLL_INTERVAL };
+    let during = min_age..check.waited;
     matches!(peer, PeerResponse::Answered(peer) if peer.login_age.is_some_and(|age| during.contains(&age)))
+}
+
+pub fn is_crash_loop(check: &Overdue) -> bool {
+    matches!(check.awaited, Awaited::Uptime { .. })
 }
 
 /// Whether a stopped PostgreSQL stays down for now. In a crash loop, the pause doubles with each crash.

@@ -610,7 +610,7 @@ pub fn successors_of_stalled(view: &View<'_>, cluster: &Cluster, check: &tamada_
     for (name, member) in cluster.members.iter().filter(|(name, _)| **name != view.me.name) {
         match rule.obstacle(name, member, answers.get(name)) {
             Some(obstacle) => notes.push(Note::info(obstacle.log_line(name))),
-            None if answers.get(name).is_some_and(|peer| !super::stall::is_spared(peer, check)) => {
+            None if answers.get(name).is_some_and(|peer| !super::stall::is_spared(peer, check, view)) => {
                 notes.push(Note::info(format!("Member {name} has not passed a login check during this stall")));
             }
             None if !race::would_get_votes(view, cluster, name, answers) => {

@@ -129,7 +129,10 @@ impl Findings {
     }
 
     pub fn not_checked_on(&mut self, member: &str, reason: &str) {
-        self.add(Status::Unknown, Code::NotChecked, format!("not checked on {member}: {reason}")).on(member);
+        let message = format!("not checked on {member}: {reason}");
+        if self.outcomes.iter().all(|outcome| outcome.message != message) {
+            self.add(Status::Unknown, Code::NotChecked, message).on(member);
+        }
     }
 
     /// For what a valid configuration keeps from being checked, which must not fail the cluster on every run.

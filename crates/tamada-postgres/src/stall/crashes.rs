@@ -17,6 +17,10 @@ const USEFUL_UPTIME: Duration = Duration::from_secs(15);
 const STABLE_UPTIME: Duration = Duration::from_secs(300);
 /// A server that has not come back this long after a crash has another problem, such as a start that fails.
 const MAX_DOWNTIME: Duration = Duration::from_secs(60);
+/// A server that is up for less than this many times its last downtime has not recovered from the crash.
+const UPTIME_PER_DOWNTIME: u32 = 4;
+/// In a series that has lasted this long, fewer crashes are a loop.
+const SLOW_LOOP: (Duration, u32) = (Duration::from_secs(60), 3);
 const READ_TIMEOUT: Duration = Duration::from_millis(100);
 
 #[derive(Default)]
@@ -43,10 +47,10 @@ impl Crashes {
     fn record_answer(&mut self, now: Mono) {
         let (first, last) = self.answered.get_or_insert((now, now));
         *last = now;
-        // A server that is down longer than up is in a loop too. One that is stalled has waited for the backoff.
+        // After many crashes the downtime is mostly the backoff.
         let crash = self.recent.front().filter(|_| self.series.is_some_and(|(_, crashes)| crashes < CRASH_LOOP));
         let downtime = crash.map_or(Duration::ZERO, |(at, _)| first.since(*at));
-        if self.uptime() >= downtime.clamp(USEFUL_UPTIME, STABLE_UPTIME) {
+        if self.uptime() >= (downtime * UPTIME_PER_DOWNTIME).clamp(USEFUL_UPTIME, STABLE_UPTIME) {
             self.series = None;
         }
         if self.uptime() >= STABLE_UPTIME {
@@ -66,16 +70,21 @@ impl Crashes {
     }
 
     pub(super) fn overdue(&self, now: Mono) -> Option<Overdue> {
-        let (first, crashes) = self.series.filter(|(_, crashes)| *crashes >= CRASH_LOOP)?;
-        let since_last = Some(now.since(self.recent.front()?.0)).filter(|time| *time < MAX_DOWNTIME)?;
+        let (first, crashes) = self.series.filter(|_| self.uptime() < USEFUL_UPTIME)?;
+        let (last, _) = *self.recent.front()?;
+        let is_loop = crashes >= if last.since(first) >= SLOW_LOOP.0 { SLOW_LOOP.1 } else { CRASH_LOOP };
+        let since_last = Some(now.since(last)).filter(|time| is_loop && *time < MAX_DOWNTIME)?;
         let awaited = Awaited::Uptime { crashes, since_last, cause: self.cause.clone() };
         Some(Overdue { awaited, waited: now.since(first) })
     }
 
-    /// A loop of any speed has ended when the server has run twice as long as between the crashes.
+    /// A loop of any speed has ended when the server has run twice as long as between the crashes. A `PANIC` counts
+    /// from the first, because its cause usually stays.
     fn repeat(&self) -> bool {
         let between = self.recent.iter().rev().skip(1).map(|(_, uptime)| *uptime).max().unwrap_or_default();
-        self.recent.len() == CRASH_LOOP as usize && self.uptime() < USEFUL_UPTIME.max(between * 2)
+        let is_panic = self.cause.as_ref().is_some_and(|cause| cause.starts_with("PANIC"));
+        self.series.is_some_and(|(_, crashes)| crashes > 1 || is_panic && self.uptime() < SLOW_LOOP.0)
+            || (is_panic || self.recent.len() == CRASH_LOOP as usize) && self.uptime() < between * 2
     }
 }
 
@@ -130,7 +139,7 @@ impl Postgres {
             }
             // The last lines may arrive after the exit.
             let is_waiting = is_down && crashes.overdue(mono()).is_some();
-            (has_crashed && crashes.recent.len() > 1 || is_waiting, crashes.output.clone())
+            (has_crashed || is_waiting, crashes.output.clone())
         });
         if looks_for_cause {
             let data_dir = self.data_dir();
@@ -161,26 +170,38 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_is_mostly_down_is_stalled() {
-        for (uptime, is_stalled) in [(20, true), (40, false)] {
+    fn a_server_that_is_often_down_is_stalled() {
+        for (uptime, is_stalled) in [(20, true), (100, true), (120, false)] {
             let (mut crashes, mut now) = (Crashes::default(), mono());
-            for _ in 0..CRASH_LOOP {
+            for _ in 0..3 {
                 crashes.record_answer(now + Duration::from_secs(30));
                 now = now + Duration::from_secs(30 + uptime);
                 crashes.record_answer(now);
                 crashes.record_crash(now);
             }
             assert_eq!(crashes.overdue(now).is_some(), is_stalled);
+            [30, 45].into_iter().for_each(|seconds| crashes.record_answer(now + Duration::from_secs(seconds)));
+            assert_eq!((crashes.overdue(now + Duration::from_secs(45)), crashes.repeat()), (None, is_stalled));
+        }
+    }
+
+    #[test]
+    fn a_single_crash_is_reported_only_after_a_panic() {
+        for (cause, uptime, is_reported) in [("PANIC: x", 20, true), ("PANIC: x", 60, false), ("signal 9", 1, false)] {
+            let (mut crashes, now) = (Crashes { cause: Some(cause.into()), ..Crashes::default() }, mono());
+            crashes.record_crash(now);
+            [30, 30 + uptime].into_iter().for_each(|seconds| crashes.record_answer(now + Duration::from_secs(seconds)));
+            assert_eq!(crashes.repeat(), is_reported);
         }
     }
 
     #[test]
     fn only_a_fast_loop_is_a_stall() {
-        assert_eq!(after(&[900, 1, 1, 1, 1]), (false, false));
+        assert_eq!(after(&[900, 1, 1, 1, 1]), (false, true));
         assert_eq!(after(&[900, 1, 1, 1, 1, 1]), (true, true));
         assert_eq!(after(&[900, 1, 1, 1, 1, 15]), (false, false));
         assert_eq!(after(&[900, 60, 60, 60, 60, 100]), (false, true));
         assert_eq!(after(&[900, 60, 60, 60, 60, 120]), (false, false));
-        assert_eq!(after(&[900, 1, 1, 300, 1, 1]), (false, false));
+        assert_eq!(after(&[900, 1, 1, 300, 1, 1]), (false, true));
     }
 }

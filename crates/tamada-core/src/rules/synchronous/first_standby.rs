@@ -7,6 +7,7 @@ use tamada_model::{Cluster, Live, Member, MemberName, Mono, Role};
 
 use crate::rules::divergence::rewind::is_on_other_timeline;
 use crate::rules::fast_failover::forbids_streaming;
+use crate::rules::stall;
 use crate::types::decision::Note;
 use crate::types::state::AgentState;
 use crate::types::view::View;
@@ -30,14 +31,25 @@ impl SyncView<'_> {
     /// first commits would be asynchronous, and no member could take over. A former primary takes too long to wait for.
     ///
     /// The standby need not be listed: commits wait for those that are, until it has replaced them.
+    ///
+    /// A leader in a crash loop waits after each recovery, or it would have no successor at the next crash.
     pub(super) fn await_first_standby(&self) -> Option<SyncStep> {
-        let since = self.view.state.leader.tenure.primary_since()?;
+        let state = self.view.state;
+        let since = if self.keeps_crashing() {
+            state.postgres.lacks_standbys_since
+        } else {
+            state.leader.tenure.primary_since()
+        }?;
         let waits = self.candidates.is_empty()
             && self.view.now.mono.since(since) < LIMIT
             && self.parameter.holds_commits()
             && self.key_is_safe()
             && self.cluster.members.iter().any(|(name, member)| self.will_stream(name, member, since));
         waits.then(|| SyncStep { write: None, notes: vec![Note::info("Waiting for a synchronous standby to connect")] })
+    }
+
+    fn keeps_crashing(&self) -> bool {
+        self.view.postgres().overdue.iter().any(stall::is_crash_loop)
     }
 
     fn will_stream(&self, name: &MemberName, member: &Member, promoted_at: Mono) -> bool {
@@ -53,7 +65,7 @@ impl SyncView<'_> {
         let progress_at = view.state.leader.replay_progress.moved_at(name).or(has_work.then_some(promoted_at));
         let is_within = |at, time| view.now.mono.since(at) < time;
         let makes_progress = progress_at.is_some_and(|at| is_within(at, view.settings.loop_wait + PROGRESS_MARGIN));
-        is_usable && (is_within(promoted_at, TIMEOUT) || makes_progress)
+        is_usable && (is_within(promoted_at, TIMEOUT) || makes_progress || self.keeps_crashing())
     }
 }
 

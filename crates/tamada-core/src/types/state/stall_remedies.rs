@@ -20,7 +20,8 @@ impl StallRemedies {
     pub fn observe(&mut self, facts: &PostgresFacts, now: Mono) {
         self.restart.take_if(|(_, at)| now.since(*at) >= PROBATION);
         self.handover.take_if(|at| now.since(*at) >= PROBATION);
-        if facts.overdue.iter().any(|check| check.awaited.may_replicate()) {
+        // No login counts just after a crash. A slow loop could otherwise outlast the probation before it is a stall.
+        if facts.logged_in_at.is_none() || facts.overdue.iter().any(|check| check.awaited.may_replicate()) {
             self.restart.iter_mut().map(|(_, at)| at).chain(&mut self.handover).for_each(|at| *at = now);
         }
     }

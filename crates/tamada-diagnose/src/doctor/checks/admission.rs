@@ -21,7 +21,11 @@ pub fn admission(input: &Input<'_>, findings: &mut Findings) {
         let status = if input.is_leader(name) { Status::Critical } else { Status::Warning };
         if let Some(cause) = &facts.crash_loop {
             findings
-                .add(status, Code::CrashLoop, format!("PostgreSQL on {name} keeps crashing: {cause}"))
+                .add(
+                    status,
+                    Code::CrashLoop,
+                    format!("PostgreSQL on {name} has crashed, and is not stable yet: {cause}"),
+                )
                 .on(name)
                 .hint("correct that cause; PostgreSQL's log names the statement, and the kernel's log an OOM kill");
         }
