@@ -1058,6 +1058,7 @@ components:
         newest_timeline:
           type: integer
           description: Tamada. The newest timeline whose history file a standby has. Only in synchronous mode, with unreplayed WAL.
+        logins_fail: {type: boolean, description: Tamada. Only failing logins keep this member from being promoted.}
         login_age_ms: {type: integer, description: Tamada. The age of the last login check that passed. Only while the leader is stalled.}
         xlog_age_ms: {type: integer, description: Tamada. How long before the request a slow quorum voter read its position.}
         detached_at: {type: string}

@@ -22,6 +22,8 @@ pub struct CandidateRule<'a> {
     pub leader: Option<&'a MemberName>,
     /// A member that waits to be reinitialized is accepted; see [`crate::Tags::promotion_obstacle`].
     pub accepts_diverged: bool,
+    /// A member whose logins fail is accepted. It never replaces a healthy leader.
+    pub accepts_last_resort: bool,
     /// The candidate must be a synchronous standby in this key.
     pub listed_in: Option<&'a SyncState>,
     /// The candidate must be in `/failsafe`, if that key lists any member.
@@ -114,6 +116,7 @@ impl<'a> CandidateRule<'a> {
             cluster,
             leader: cluster.leader_name(),
             accepts_diverged: cluster.is_unlocked(),
+            accepts_last_resort: cluster.leader_member().is_none_or(|leader| leader.stalled.is_some()),
             listed_in: None,
             checks_failsafe: false,
             checks_restored: false,
@@ -141,6 +144,7 @@ impl<'a> CandidateRule<'a> {
         let own = live.filter(|live| live.is_primary()).map(Live::wal_position).unwrap_or_default();
         Self {
             accepts_diverged: false,
+            accepts_last_resort: false,
             checks_failsafe: limits.failsafe_mode && cluster.is_unlocked(),
             checks_restored: sync.is_some(),
             checks_timeline: limits.check_timeline,
@@ -207,6 +211,7 @@ impl<'a> CandidateRule<'a> {
         };
         status
             .promotion_obstacle(self.accepts_diverged)
+            .filter(|obstacle| !self.accepts_last_resort || !status.is_last_resort(obstacle))
             .or((self.checks_restored && status.restored).then_some(Obstacle::Restored))
             .or(status.failsafe_active.then_some(Obstacle::BoundByFailsafe))
             .or(self.has_other_wal(status).then_some(Obstacle::OtherHistory))

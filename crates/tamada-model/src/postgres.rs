@@ -693,6 +693,8 @@ pub struct PeerStatus {
     pub watchdog_failed: bool,
     /// It is a standby whose disk or server makes no progress.
     pub stalled: bool,
+    /// It is stalled only because its logins fail, and has the fencing that it requires.
+    pub logins_fail: bool,
     /// The age of its [`PostgresFacts::logged_in_at`]. It sends this only while it knows that the leader is stalled.
     pub login_age: Option<std::time::Duration>,
     /// It leads in failsafe mode, or has acknowledged a primary that does.
@@ -730,6 +732,11 @@ impl PeerStatus {
             .promotion_obstacle(leaderless)
             .or(stalled)
             .or(self.watchdog_failed.then_some(crate::Obstacle::WatchdogFailed))
+    }
+
+    /// Whether a manual failover, or a race without a healthy member, may disregard this obstacle.
+    pub fn is_last_resort(&self, obstacle: &crate::Obstacle) -> bool {
+        self.logins_fail && *obstacle == crate::Obstacle::Stalled
     }
 
     /// Those of the `required` logical slots that the peer's promotion is known to lose.

@@ -35,6 +35,7 @@ pub enum Awaited {
     Login {
         error: Option<String>,
         restart_may_help: bool,
+        preload: Option<Preload>,
         since_last: Duration,
     },
     /// A server that stays up, after a loop of starts and crashes. `cause` is from PostgreSQL's log.
@@ -52,6 +53,16 @@ pub enum Awaited {
     Exit {
         pid: i32,
     },
+}
+
+/// The setting that makes each session load the library that PostgreSQL's error names.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Preload {
+    pub parameter: String,
+    /// A command such as `ALTER ROLE ALL`, or the name of a file.
+    pub set_by: String,
+    /// Only a primary can change it.
+    pub is_in_catalog: bool,
 }
 
 impl Awaited {

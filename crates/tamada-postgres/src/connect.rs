@@ -23,6 +23,8 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(4);
 
 const STATEMENT_TIMEOUT_MS: u32 = 2000;
 
+const WITHOUT_LIBRARIES: &str = " -c session_preload_libraries= -c local_preload_libraries=";
+
 /// The `statement_timeout` of a session.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum StatementTimeout {
@@ -79,12 +81,22 @@ impl Connector {
         self.postmaster.borrow().clone().filter(|postmaster| postmaster.is_alive())
     }
 
-    /// A superuser session on the local server.
+    /// A superuser session on the local server. A library that fails does not keep the agent from managing the server.
     pub async fn connect_locally(&self, name: &str, statement_timeout: StatementTimeout) -> Result<Client, PgError> {
-        self.connect_to_database(name, statement_timeout, None).await
+        let mut target = self.local_target(name, statement_timeout, None);
+        if self.data.with(|data| data.has_broken_preload) {
+            target.options += WITHOUT_LIBRARIES;
+        }
+        self.log_in(target, &self.config.get().superuser.former_passwords).await
     }
 
-    /// Like [`Self::connect_locally`], optionally in another database than the configured one.
+    pub async fn connect_without_libraries(&self, name: &str, timeout: StatementTimeout) -> Result<Client, PgError> {
+        let mut target = self.local_target(name, timeout, None);
+        target.options += WITHOUT_LIBRARIES;
+        self.log_in(target, &self.config.get().superuser.former_passwords).await
+    }
+
+    /// A superuser session with all of a client's libraries, optionally in another database than the configured one.
     pub async fn connect_to_database(
         &self,
         name: &str,

@@ -87,6 +87,8 @@ pub(crate) struct DataState {
     /// The timeline that the standby targeted when this agent last started it.
     pub newest_history_at_start: Option<Timeline>,
     pub crashes: crate::stall::Crashes,
+    /// The login check has failed on a library that each session loads.
+    pub has_broken_preload: bool,
     /// The busiest database besides the agent's, if there is one. `None` before the first login check has passed.
     pub other_database: Option<Option<String>>,
 }

@@ -126,6 +126,10 @@ impl Agent {
         let has_leader = self.cluster().is_some_and(|cluster| !cluster.is_unlocked());
         let since = self.state.postgres.not_streaming_since.unwrap_or(now.mono);
         self.state.postgres.not_streaming_since = (is_disconnected && has_leader).then_some(since);
+        let is_chosen = self.state.race.won && self.state.race.was_named;
+        if is_chosen && stall::of(postgres, &self.setup.settings).is_some() {
+            self.state.stall_remedies.handover = Some(now.mono);
+        }
         self.state.stall_remedies.observe(postgres, now.mono);
         self.track_blocked_wal(postgres.probe.live(), now.mono);
         self.state.postgres.previous_wal = self.state.postgres.wal;

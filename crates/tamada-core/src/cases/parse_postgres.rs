@@ -139,10 +139,23 @@ fn overdue(tokens: &mut Tokens<'_>) -> tamada_model::Overdue {
         "flush" => Awaited::Flush("/data/pg_wal".into()),
         "connection" => Awaited::Connection,
         "checkpointer" => Awaited::Resumption { process: "checkpointer", pid: 4712 },
-        "login" => Awaited::Login { error: None, restart_may_help: true, since_last: Default::default() },
+        "login" => {
+            Awaited::Login { error: None, restart_may_help: true, preload: None, since_last: Default::default() }
+        }
         "catalog" => Awaited::Login {
             error: Some("could not open file".into()),
             restart_may_help: false,
+            preload: None,
+            since_last: Default::default(),
+        },
+        "library" => Awaited::Login {
+            error: Some("could not access file \"typo\"".into()),
+            restart_may_help: false,
+            preload: Some(tamada_model::Preload {
+                parameter: "session_preload_libraries".into(),
+                set_by: "ALTER ROLE ALL".into(),
+                is_in_catalog: true,
+            }),
             since_last: Default::default(),
         },
         "uptime" => {
@@ -506,7 +519,7 @@ pub fn peer(name: &MemberName, tokens: &mut Tokens<'_>) -> Peer {
         } else if tokens.eat("stopped") {
             record.state = Some(State::Stopped.text().into());
         } else if tokens.eat("stalled") {
-            status.stalled = true;
+            (status.stalled, status.logins_fail) = (true, tokens.eat("by logins"));
         } else if tokens.eat("logged in") {
             status.login_age = Some(tokens.seconds());
             tokens.eat("ago");

@@ -7,8 +7,9 @@
 
 use std::time::Duration;
 
-use tamada_model::{Awaited, CRASH_LOOP, Overdue, PeerResponse, PostgresFacts, Settings};
+use tamada_model::{Awaited, CRASH_LOOP, Cluster, Overdue, PeerResponse, PostgresFacts, Settings};
 
+use crate::rules::race::is_named;
 use crate::types::view::View;
 
 /// A stall is reported after this time at the latest, even if `primary_stall_timeout` is long or 0.
@@ -65,7 +66,7 @@ pub fn cycle_interval(facts: &PostgresFacts, settings: &Settings) -> Option<Dura
 pub enum Remedy {
     Restart,
     HandOver,
-    /// The former leader was stalled too, so the cause moves with the lock.
+    /// The former leader was stalled too, so the cause moves with the lock. Or the operator chose this one.
     None,
 }
 
@@ -90,6 +91,28 @@ pub fn is_spared(peer: &PeerResponse, check: &Overdue, view: &View<'_>) -> bool 
     let min_age = if lasts { Duration::ZERO } else { since_last + POLL_INTERVAL };
     let during = min_age..check.waited;
     matches!(peer, PeerResponse::Answered(peer) if peer.login_age.is_some_and(|age| during.contains(&age)))
+}
+
+/// Whether a manual failover can promote this stalled standby: only new sessions fail, and the agent has one.
+pub fn can_be_promoted(check: &Overdue, view: &View<'_>) -> bool {
+    matches!(check.awaited, Awaited::Login { .. }) && view.live().is_some()
+}
+
+/// How long such a standby leaves a free lock to the healthy members, which may have to wait for a lease and a backoff.
+///
+/// `None` unless only a primary can correct the cause. A standby with damaged files would otherwise replace a primary
+/// that only reboots.
+pub fn last_resort_delay(check: &Overdue, settings: &Settings) -> Option<Duration> {
+    matches!(&check.awaited, Awaited::Login { preload: Some(preload), .. } if preload.is_in_catalog)
+        .then(|| settings.ttl + settings.primary_race_backoff + threshold(settings))
+}
+
+/// Whether this stalled standby enters the leader race all the same.
+pub fn is_last_resort(check: &Overdue, view: &View<'_>, cluster: &Cluster) -> bool {
+    let is_manual = cluster.failover.as_ref().is_some_and(|request| request.value.leader.is_none());
+    let wait = view.state.leaderless.since.zip(last_resort_delay(check, view.settings));
+    let is_due = wait.is_some_and(|(since, delay)| view.now.mono.since(since) >= delay);
+    can_be_promoted(check, view) && (is_due || is_manual && is_named(view, cluster))
 }
 
 pub fn is_crash_loop(check: &Overdue) -> bool {

@@ -468,8 +468,11 @@ fn ask_one(view: &View<'_>, cluster: &Cluster, name: &MemberName, member: &Arc<M
             questions => Health::Ask(Fact::Peers(questions)),
         };
     };
+    let obstacle_of = |status: &PeerStatus| {
+        status.promotion_obstacle(false).filter(|obstacle| is_switchover(cluster) || !status.is_last_resort(obstacle))
+    };
     match answers.get(name) {
-        Some(PeerResponse::Answered(status)) => match status.promotion_obstacle(false) {
+        Some(PeerResponse::Answered(status)) => match obstacle_of(status) {
             None if is_switchover(cluster) && cluster.collides_with(status.fingerprint) => {
                 Health::Bad(ineligible_note(act, name, "on a different timeline with the same ID as the leader's"))
             }
@@ -640,6 +643,7 @@ fn candidate_rule<'a>(view: &'a View<'_>, cluster: &'a Cluster, must_have: Optio
     let rule = CandidateRule::for_handover(cluster, view.settings.into(), sync, view.live());
     CandidateRule {
         leader: Some(&view.me.name),
+        accepts_last_resort: failover && super::stall::of(view.postgres(), view.settings).is_some(),
         checks_restored: is_synchronous && is_switchover(cluster),
         wal: must_have.map_or(rule.wal, RequiredWal::All),
         ..rule

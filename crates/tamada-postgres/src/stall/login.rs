@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_model::{Awaited, LoginObstacle, Mono, Overdue, Probe};
+use tamada_model::{Awaited, LoginObstacle, Mono, Overdue, Preload, Probe};
 use tamada_net::clock::mono;
 use tamada_pg_client::{Client, Row};
 use tamada_process::pasteable;
@@ -14,6 +14,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::backends::{PendingLogins, Sleeper};
+use crate::configure::libraries::names;
 use crate::connect::StatementTimeout;
 use crate::guarded::Guarded;
 use crate::process::postmaster::Postmaster;
@@ -42,8 +43,17 @@ const HAS_NEW_CLIENT: &str = "SELECT count(*) > 0 FROM pg_stat_get_activity(NULL
     WHERE backend_type = 'client backend' AND state <> 'starting' AND application_name NOT LIKE 'Patroni%' \
     AND backend_start > now() - interval '1 ms' *";
 
-const ROLE_HAS_LIBRARIES: &str = "SELECT count(*) > 0 FROM pg_db_role_setting \
-    WHERE pg_get_userbyid(setrole) = session_user AND setconfig::text LIKE '%preload_libraries=%'";
+/// The libraries that the agent's sessions load: the parameter, its value, what has set it, whether it is in the catalog,
+/// and whether it is for the agent's role alone.
+const PRELOADS: &str = "SELECT * FROM (SELECT split_part(item, '=', 1) AS name, substr(item, strpos(item, '=') + 1), \
+        CASE setdatabase WHEN 0 THEN 'ALTER ROLE ALL' ELSE 'ALTER DATABASE' END, true, setrole <> 0 \
+        FROM pg_db_role_setting LEFT JOIN pg_database d ON d.oid = setdatabase, unnest(setconfig) item \
+        WHERE (setrole = 0 OR pg_get_userbyid(setrole) = session_user) \
+            AND (setdatabase = 0 OR datname = current_database()) \
+    UNION ALL SELECT lower(name), setting, \
+        replace(substring(sourcefile, '[^/]*$'), 'postgresql.auto.conf', 'ALTER SYSTEM'), false, false \
+        FROM pg_file_settings) AS settings \
+    WHERE name IN ('session_preload_libraries', 'local_preload_libraries') ORDER BY 4 DESC, 3";
 
 /// The checks of one postmaster.
 #[derive(Default)]
@@ -65,6 +75,7 @@ struct Fault {
     /// The fault counts from its first sighting to its last, so one that has just ended causes no failover.
     seen: (Mono, Mono),
     sleeper: Option<Sleeper>,
+    preload: Option<Preload>,
 }
 
 impl Logins {
@@ -72,10 +83,10 @@ impl Logins {
         (self.obstacle, self.fault) = (obstacle, None);
     }
 
-    fn record_fault(&mut self, error: Option<String>, sleeper: Option<Sleeper>) {
+    fn record_fault(&mut self, error: Option<String>, sleeper: Option<Sleeper>, preload: Option<Preload>) {
         let at = self.started_at.filter(|_| error.is_some()).unwrap_or_else(mono);
         let since = self.fault.take().filter(|fault| fault.sleeper == sleeper).map_or(at, |fault| fault.seen.0);
-        (self.obstacle, self.fault) = (None, Some(Fault { error, seen: (since, at), sleeper }));
+        (self.obstacle, self.fault) = (None, Some(Fault { error, seen: (since, at), sleeper, preload }));
     }
 
     fn failing_for(&self) -> Duration {
@@ -83,13 +94,18 @@ impl Logins {
     }
 
     pub(super) fn overdue(&self) -> Option<Overdue> {
-        let Fault { error, seen: (first, last), .. } = self.fault.as_ref()?;
+        let Fault { error, seen: (first, last), preload, .. } = self.fault.as_ref()?;
         let waited = Duration::from_secs(last.since(*first).as_secs());
         // A shared memory segment was removed, or a library is newer than the running server. With files missing, a
         // restart would only end the sessions that still work.
         let restart_may_help =
             error.as_ref().is_none_or(|error| error.contains("/PostgreSQL.") || error.contains("undefined symbol"));
-        let awaited = Awaited::Login { error: error.clone(), restart_may_help, since_last: mono().since(*last) };
+        let awaited = Awaited::Login {
+            error: error.clone(),
+            restart_may_help,
+            preload: preload.clone(),
+            since_last: mono().since(*last),
+        };
         (!waited.is_zero()).then_some(Overdue { awaited, waited })
     }
 
@@ -106,6 +122,7 @@ impl Postgres {
     /// Fails while another login would only add a waiting backend, or a line to the server's log.
     pub(crate) fn check_login_is_useful(&self) -> Result<(), PgError> {
         match self.logins().with(|logins| (logins.overdue(), logins.is_queued)) {
+            (Some(Overdue { awaited: Awaited::Login { preload: Some(_), .. }, .. }), _) => Ok(()),
             (Some(check), _) => Err(PgError::Stalled(check.awaited.to_string())),
             (None, true) => Err(PgError::Stalled("logins wait for a lock".to_owned())),
             (None, false) => Ok(()),
@@ -199,7 +216,10 @@ impl Check {
     }
 
     async fn passed(&self, row: &Row) {
-        self.postgres.0.data.with(|data| data.other_database = Some(row.get(3).map(str::to_owned)));
+        self.postgres.0.data.with(|data| {
+            data.other_database = Some(row.get(3).map(str::to_owned));
+            data.has_broken_preload = false;
+        });
         self.logins.with(|logins| {
             (logins.passed_at, logins.failing_since) = (logins.started_at, None);
             (logins.fault, logins.is_queued) = (None, false);
@@ -212,10 +232,17 @@ impl Check {
     }
 
     async fn failed(&self, error: String) {
-        if self.admits_others(Some("template1")).await || self.role_has_libraries().await.unwrap_or(false) {
+        let settings = self.preloads().await.unwrap_or_default();
+        let named = settings
+            .iter()
+            .find(|row| names(&row.text(1)).any(|library| error.contains(library.trim_start_matches("$libdir"))));
+        let preload =
+            named.map(|row| Preload { parameter: row.text(0), set_by: row.text(2), is_in_catalog: row.boolean(3) });
+        self.postgres.0.data.with(|data| data.has_broken_preload = preload.is_some());
+        if settings.iter().any(|row| row.boolean(4)) || self.admits_others(Some("template1")).await {
             return self.logins.with(|logins| logins.record_obstacle(Some((LoginObstacle::Other, error))));
         }
-        self.logins.with(|logins| logins.record_fault(Some(error), None));
+        self.logins.with(|logins| logins.record_fault(Some(error), None, preload));
     }
 
     /// Keeps a login open until it ends. Closing it would not end its backend, so further ones follow ever more rarely.
@@ -254,7 +281,7 @@ impl Check {
         }
         self.logins.with(|logins| {
             if sleeper.is_some() && *admits_others == Some(false) {
-                return logins.record_fault(None, sleeper);
+                return logins.record_fault(None, sleeper, None);
             }
             let counts = apparent != LoginObstacle::Slow || logins.failing_for() >= SLOW;
             logins.record_obstacle(pending.obstacle().or(counts.then(|| (apparent, text.to_owned()))));
@@ -280,13 +307,10 @@ impl Check {
         self.postgres.heartbeat_row(&query).await.is_ok_and(|row| row.boolean(0))
     }
 
-    /// Whether the agent gets in without preloaded libraries, and its own role has set some.
-    async fn role_has_libraries(&self) -> Result<bool, PgError> {
-        let connector = &self.postgres.0.connector;
-        let mut target = connector.local_target(NAME, StatementTimeout::Short, None);
-        target.options += " -c session_preload_libraries= -c local_preload_libraries=";
-        let mut client = connector.log_in(target, &self.postgres.config().superuser.former_passwords).await?;
-        Ok(client.query_row(ROLE_HAS_LIBRARIES).await?.boolean(0))
+    /// The rows of [`PRELOADS`], if the agent gets in without those libraries.
+    async fn preloads(&self) -> Result<Vec<Row>, PgError> {
+        let mut client = self.postgres.0.connector.connect_without_libraries(NAME, StatementTimeout::Short).await?;
+        Ok(client.query(PRELOADS).await?.into_iter().next().unwrap_or_default())
     }
 }
 

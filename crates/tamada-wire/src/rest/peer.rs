@@ -54,6 +54,7 @@ fn peer_status(body: &Value) -> Result<PeerStatus, &'static str> {
         tags: body.get("tags").and_then(Value::as_object).cloned().map(Tags).unwrap_or_default(),
         watchdog_failed: field("watchdog_failed").is_some(),
         stalled: in_recovery && field("stalled").is_some(),
+        logins_fail: field("logins_fail").is_some(),
         login_age: body.get("login_age_ms").and_then(Value::as_u64).map(Duration::from_millis),
         failsafe_active: field("failsafe_mode_is_active").is_some(),
         failsafe_unknown: field("failsafe_mode_is_unknown").is_some(),

@@ -100,6 +100,8 @@ fn put_stall(view: &StatusView, fields: &mut Fields) {
     fields.put_some("login_age_ms", login_age.map(|age| age.as_millis() as u64));
     let Some(stall) = &view.report().stall else { return };
     fields.put("stalled", stall.awaited.to_string());
+    let logins_fail = matches!(stall.awaited, tamada_model::Awaited::Login { .. });
+    fields.put_flag("logins_fail", logins_fail && !view.report().watchdog_failed);
     fields.put_flag("watchdog_failed", view.standby().is_some());
 }
 

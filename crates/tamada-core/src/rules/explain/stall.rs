@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tamada_model::{Awaited, MemberName, Overdue, PeerResponse, rough_duration};
+use tamada_model::{Awaited, MemberName, Overdue, PeerResponse, Preload, rough_duration};
 
 use crate::rules::race::{Election, can_vote, would_get_votes};
 use crate::rules::stall::{self, Remedy};
@@ -39,6 +39,12 @@ fn manual_handover(check: &Overdue, missing_voters: Option<&str>, view: &View<'_
         check.awaited.may_replicate() && left == Some(Duration::ZERO) && stall::remedy(check, view) != Remedy::Restart;
     let keeps_lock = view.has_lock() && view.state.demotion.is_none() && (left.is_none() || is_final);
     let scope = &view.me.scope;
+    if awaits_promotion(check, view) {
+        return Some(format!(
+            "; to promote the standby with the most WAL, accept a possible loss of commits: tamadactl failover {scope} \
+             --candidate NAME"
+        ));
+    }
     if check.awaited.may_replicate() && are_all_peers_stalled(view) {
         return keeps_lock.then(|| "; a failover does not help, because the candidates are stalled too".into());
     }
@@ -58,6 +64,12 @@ fn manual_handover(check: &Overdue, missing_voters: Option<&str>, view: &View<'_
              --candidate NAME"
         )
     })
+}
+
+fn awaits_promotion(check: &Overdue, view: &View<'_>) -> bool {
+    view.cluster().is_some_and(|cluster| cluster.is_unlocked())
+        && !view.is_primary()
+        && stall::can_be_promoted(check, view)
 }
 
 fn are_all_peers_stalled(view: &View<'_>) -> bool {
@@ -94,6 +106,14 @@ fn outlook(check: &Overdue, missing_voters: Option<&str>, view: &View<'_>) -> Op
         let when = if check.awaited.may_replicate() { "after a growing pause" } else { "when that has ended" };
         return Some(format!("PostgreSQL is started {when}"));
     }
+    if awaits_promotion(check, view) {
+        return Some(match stall::last_resort_delay(check, view.settings) {
+            Some(delay) => {
+                format!("this member joins the leader race after {} without a leader", rough_duration(delay))
+            }
+            None => "only a manual failover promotes this member".into(),
+        });
+    }
     if !view.has_lock() {
         return Some("this member is not promoted, routed to or made synchronous meanwhile".into());
     }
@@ -103,6 +123,9 @@ fn outlook(check: &Overdue, missing_voters: Option<&str>, view: &View<'_>) -> Op
     Some(match stall::time_left(check, view.settings) {
         None if view.settings.pause => "the cluster is paused, so this leader keeps the lock".into(),
         None => "primary_stall_timeout is 0, so this leader keeps the lock".into(),
+        Some(_) if remedy == Remedy::None && view.state.race.was_named => {
+            "an operator chose this leader during a stall, so it keeps the lock".into()
+        }
         Some(_) if remedy == Remedy::None => "the former leader was stalled too, so this one keeps the lock".into(),
         Some(Duration::ZERO) if check.awaited.may_replicate() && missing_voters.is_none() => {
             format!("no member that can take over has passed a login check since{}", race::peers(view))
@@ -130,12 +153,11 @@ pub(super) fn advice(awaited: &Awaited, view: &View<'_>) -> String {
         Awaited::Login { error: None, .. } => {
             "`ps -o pid,stat,wchan,cmd -C postgres` shows what the backends wait for".into()
         }
-        Awaited::Login { error: Some(error), .. } if error.contains("could not access file") => {
-            "install that library, or connect with PGOPTIONS='-c session_preload_libraries= -c \
-             local_preload_libraries=' and reset the setting that names it: ALTER ROLE or ALTER DATABASE on the \
-             primary (psql's \\drds lists them), or ALTER SYSTEM and a reload on this member"
-                .into()
-        }
+        Awaited::Login { preload: Some(Preload { parameter, set_by, is_in_catalog }), .. } => format!(
+            "install that library, or remove it from {parameter} {}, where {set_by} has set it; a superuser gets in \
+             with PGOPTIONS='-c {parameter}='",
+            if *is_in_catalog { "on the primary" } else { "on this member" }
+        ),
         Awaited::Login { .. } | Awaited::Uptime { .. } => {
             let clone = (!view.has_lock())
                 .then(|| format!("; if only its own files are damaged, {}", super::reinitialize(view)));

@@ -55,7 +55,9 @@ fn eligibility(view: &View<'_>, cluster: &Cluster) -> Candidacy {
         return Candidacy::ineligible(Ineligible::PredatesRecovery { timeline: recovery.timeline });
     }
     // A stalled primary retakes its lock, and then hands over if another member can take over.
-    if stall::of(view.postgres(), view.settings).is_some() && !view.is_primary() {
+    if stall::of(view.postgres(), view.settings).is_some_and(|check| !stall::is_last_resort(check, view, cluster))
+        && !view.is_primary()
+    {
         return Candidacy::ineligible(Ineligible::Stalled);
     }
     if let Some(seconds_left) = pre_promote_backoff(view) {

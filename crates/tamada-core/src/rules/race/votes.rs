@@ -11,7 +11,7 @@ use tamada_model::{
 };
 
 use crate::rules::divergence::timelines_collide;
-use crate::rules::{failsafe, fast_failover, switchover, synchronous};
+use crate::rules::{failsafe, fast_failover, stall, switchover, synchronous};
 use crate::types::decision::{Fact, Ineligible, Note};
 use crate::types::view::{DcsRead, PeerQuery, View};
 
@@ -269,7 +269,9 @@ impl<'a> Race<'a> {
             notes.push(Note::info(format!("No vote from {peer}: it was restored from a backup")));
             return Vote::None;
         }
-        if status.promotion_obstacle(false).is_some() {
+        // Members whose logins all fail compare their WAL as healthy ones do.
+        let is_healthy = stall::of(view.postgres(), view.settings).is_none();
+        if status.promotion_obstacle(false).is_some_and(|obstacle| is_healthy || !status.is_last_resort(&obstacle)) {
             return self.vote_of_ineligible(peer, status);
         }
         if !status.in_recovery {

@@ -12,7 +12,7 @@ const PROBATION: Duration = Duration::from_secs(300);
 pub struct StallRemedies {
     /// With the postmaster that was killed.
     pub restart: Option<(Process, Mono)>,
-    /// Another member was stalled as the leader.
+    /// Another member was stalled as the leader, or the operator has chosen this one in spite of its stall.
     pub handover: Option<Mono>,
 }
 

@@ -62,8 +62,7 @@ fn a_leader_without_its_catalog_hands_over_and_is_cloned_once_its_directory_is_e
 }
 
 #[test]
-#[ignore = "make test-all"]
-fn a_cause_that_replicates_keeps_the_leader_and_its_synchronous_standby() {
+fn a_cause_that_replicates_moves_the_lock_only_when_the_leader_is_lost() {
     let mut cluster = TestCluster::new(DcsKind::Etcd, 2);
     cluster.start_all();
     let leader = cluster.wait_for_cluster(1);
@@ -76,6 +75,18 @@ fn a_cause_that_replicates_keeps_the_leader_and_its_synchronous_standby() {
     let changed = || Some(listed()).filter(|list| !list.is_empty() && !list.contains("sync_standby"));
     assert_eq!(poll_for(Duration::from_secs(5), changed), None);
     assert!(!cluster.log(leader).contains("demoting self"));
+
+    // After its restart, the standby's agent has no session from before the fault.
+    let standby = 1 - leader;
+    [leader, standby].into_iter().for_each(|index| cluster.kill_host(index));
+    cluster.start(standby);
+    wait_for_cause(&cluster, standby, "session_preload_libraries on the primary, where ALTER ROLE ALL has set it");
+    let (host, port) = (cluster.testbed.address(standby), cluster.members[standby].postgres);
+    let mut psql = std::process::Command::new(pg_bin().join("psql"));
+    psql.args([&format!("host={host} port={port} user=postgres"), "-Xqc", "alter role all reset all"]);
+    psql.env("PGOPTIONS", "-c session_preload_libraries=");
+    wait("the new primary takes the cure", || psql.output().unwrap().status.success().then_some(()));
+    assert_eq!(cluster.wait_for_cluster(0), standby);
 }
 
 #[test]
