@@ -1,7 +1,7 @@
 //! Keeps the WAL that a former primary could not archive, and archives it later.
 //!
 //! No other member archives these segments, and this one is about to lose them: a standby recycles them, and a rewind or
-//! a restore removes them. So they are copied to `DATA_DIR.unarchived/SYSTEM_ID/pg_wal`, which has the layout of
+//! a restore removes them. So they are kept in `DATA_DIR.unarchived/SYSTEM_ID/pg_wal`, which has the layout of
 //! `pg_wal`, because an asynchronous `archive_command` reads `archive_status`.
 
 use std::fs;
@@ -14,9 +14,10 @@ use std::time::Duration;
 use tamada_model::{Mono, Probe, Role, Wait};
 use tamada_net::clock::mono;
 
-use crate::inspect::data_dir;
+use crate::inspect::{control, data_dir};
 use crate::job::CancelToken;
 use crate::markers::Marker;
+use crate::old_wal::segments_before;
 use crate::watch::Watch;
 use crate::{PgError, Postgres, storage, wal};
 
@@ -41,6 +42,18 @@ struct Search {
     /// `None` after a success.
     due: Option<Mono>,
     pause: Duration,
+    /// Shows the failure in `why` and `doctor`.
+    failing: Option<Watch>,
+    /// The files that the last attempt has left in `pg_wal`.
+    unsaved: Vec<String>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Keep {
+    /// For a member that may lead again, and whose standbys may then need this WAL.
+    Copy,
+    /// Moves the oldest segments, as far as there is no room for copies.
+    MoveIfNeeded,
 }
 
 impl Postgres {
@@ -65,7 +78,7 @@ impl Postgres {
     /// For a step that must continue even if the WAL cannot be kept.
     pub(crate) async fn try_to_keep_unarchived_wal(&self) {
         if self.has_unarchived_wal().await.unwrap_or(true)
-            && let Err(error) = self.keep_unarchived_wal().await
+            && let Err(error) = self.keep_unarchived_wal(Keep::Copy).await
         {
             tracing::error!("{}", error.with_causes());
         }
@@ -75,24 +88,35 @@ impl Postgres {
     /// before it has replayed a new checkpoint, so each standby is searched when it has an upstream, until that succeeds.
     fn keep_wal_of_standby(&self, probe: &Probe) {
         let is_standby = probe.live().is_some_and(|live| !live.is_primary()) && self.role() != Role::Promoted;
+        let Ok(mut search) = Arc::clone(&self.0.kept_wal.search).try_lock_owned() else { return };
         if !is_standby || self.is_busy() || !self.has_upstream() {
+            search.failing = None;
             return;
         }
         let Some(pid) = self.postmaster().map(|postmaster| postmaster.pid) else { return };
-        let Ok(mut search) = Arc::clone(&self.0.kept_wal.search).try_lock_owned() else { return };
         if search.postmaster != pid {
-            *search = Search { postmaster: pid, due: Some(mono()), pause: FIRST_RETRY };
+            *search = Search { postmaster: pid, due: Some(mono()), pause: FIRST_RETRY, ..Search::default() };
         }
         if search.due.is_none_or(|due| mono() < due) {
             return;
         }
         let postgres = self.clone();
         tokio::spawn(async move {
+            let unsaved = std::mem::take(&mut search.unsaved);
+            let _ = postgres
+                .files(move |config| Ok(unsaved.iter().any(|file| report_if_recycled(&config.data_dir, file))))
+                .await;
             match postgres.save_wal_of_standby(pid).await {
-                Ok(()) => search.due = None,
+                Ok(()) => (search.due, search.failing) = (None, None),
                 Err(PgError::Cancelled) => {}
                 Err(error) => {
                     tracing::error!("cannot save the unarchived WAL, will retry: {}", error.with_causes());
+                    search.failing.get_or_insert_with(|| postgres.watch(Wait::KeptWal)).set_waits_for(format!(
+                        "the archive or free space; this standby will recycle the WAL, so take a new backup: {}",
+                        error.with_causes()
+                    ));
+                    search.unsaved =
+                        postgres.files(|config| wal::unarchived(&config.data_dir)).await.unwrap_or_default();
                     search.due = Some(mono() + search.pause);
                     search.pause = LONGEST_RETRY.min(search.pause * 2);
                 }
@@ -108,7 +132,7 @@ impl Postgres {
         {
             return Ok(());
         }
-        let Err(error) = self.keep_unarchived_wal().await else { return Ok(()) };
+        let Err(error) = self.keep_unarchived_wal(Keep::MoveIfNeeded).await else { return Ok(()) };
         let Some(command) = self.archive_command().await else { return Err(error) };
         tracing::warn!("{}; archiving it from pg_wal instead", error.with_causes());
         // A rewind may overwrite the files of a stopped server.
@@ -145,12 +169,12 @@ impl Postgres {
     }
 
     /// Takes over the files that the server has marked as ready.
-    pub(crate) async fn keep_unarchived_wal(&self) -> Result<(), PgError> {
+    pub(crate) async fn keep_unarchived_wal(&self, method: Keep) -> Result<(), PgError> {
         let places = self.kept_wal_places();
         let kept = self.files(move |config| {
             let mut result = Err(io::Error::other("the system identifier is unknown"));
             for place in places {
-                result = keep(&config.data_dir, &place).map(|count| (count, place));
+                result = keep(&config.data_dir, &place, method).map(|count| (count, place));
                 if result.is_ok() {
                     break;
                 }
@@ -248,39 +272,71 @@ pub(crate) fn has_marked_wal_ready(data_dir: &Path) -> bool {
 }
 
 /// Returns the number of files. Each is durable here before PostgreSQL may remove its own.
-fn keep(data_dir: &Path, place: &Path) -> io::Result<usize> {
-    let (from, to) = (data_dir.join("pg_wal"), place.join("pg_wal"));
+fn keep(data_dir: &Path, place: &Path, method: Keep) -> io::Result<usize> {
+    let status = place.join("pg_wal/archive_status");
+    std::os::unix::fs::DirBuilderExt::mode(&mut fs::DirBuilder::new(), 0o700).recursive(true).create(&status)?;
+    let sync = || status.ancestors().take(5).try_for_each(|directory| fs::File::open(directory)?.sync_all());
+    let size = |file: &String| fs::metadata(data_dir.join("pg_wal").join(file)).map_or(0, |file| file.len());
     let files = wal::ready_files(data_dir)?;
-    let bytes: u64 = files.iter().filter_map(|file| fs::metadata(from.join(file)).ok()).map(|file| file.len()).sum();
-    let mut builder = fs::DirBuilder::new();
-    std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700).recursive(true).create(to.join("archive_status"))?;
-    if let Some(free) = storage::free_bytes(&to).filter(|free| *free / 2 < bytes) {
+    let mut left: Vec<_> = files.iter().filter(|file| !is_kept(place, file)).cloned().collect();
+    let (mut bytes, free) = (left.iter().map(size).sum::<u64>(), storage::free_bytes(&status).unwrap_or(u64::MAX));
+    if method == Keep::MoveIfNeeded && bytes > free / 2 {
+        let segment_size = left.iter().map(size).max().unwrap_or_default();
+        let segments = left.iter().filter(|file| wal::is_segment(file));
+        // Recovery needs the WAL since the last checkpoint, and a rewind may want what precedes that.
+        for (_, file) in segments_before(segments, control::read_redo(data_dir)?, segment_size) {
+            if bytes <= free / 2 || !move_file(data_dir, place, &file)? {
+                break;
+            }
+            bytes = bytes.saturating_sub(segment_size);
+            left.retain(|other| *other != file);
+        }
+        sync()?;
+    }
+    if bytes > free / 2 {
         return Err(io::Error::other(format!(
             "{} MB would take more than half of {} MB free",
             bytes >> 20,
             free >> 20
         )));
     }
-    let mut kept = Vec::new();
-    for file in &files {
-        // A copy that was interrupted has no status file, and is replaced.
-        if !status_file(place, file).exists() {
-            let copied = fs::copy(from.join(file), to.join(file));
-            if report_if_recycled(data_dir, file) {
-                wal::if_found(fs::remove_file(to.join(file)))?;
-                continue;
-            }
-            copied?;
-            fs::File::open(to.join(file))?.sync_all()?;
-            fs::File::create(status_file(place, file))?;
-        }
-        kept.push(file);
+    left.iter().try_for_each(|file| copy_file(data_dir, place, file))?;
+    sync()?;
+    files.iter().try_for_each(|file| wal::if_found(wal::mark_done(data_dir, file)).map(drop))?;
+    Ok(files.len())
+}
+
+/// An interrupted copy lacks the status file, and an interrupted move the segment.
+fn is_kept(place: &Path, file: &str) -> bool {
+    status_file(place, file).exists() && place.join("pg_wal").join(file).exists()
+}
+
+fn copy_file(data_dir: &Path, place: &Path, file: &str) -> io::Result<()> {
+    let copy = place.join("pg_wal").join(file);
+    wal::if_found(fs::remove_file(status_file(place, file)))?;
+    let copied = fs::copy(data_dir.join("pg_wal").join(file), &copy);
+    if report_if_recycled(data_dir, file) {
+        return wal::if_found(fs::remove_file(copy)).map(drop);
     }
-    for directory in to.join("archive_status").ancestors().take(5) {
-        fs::File::open(directory)?.sync_all()?;
+    copied?;
+    fs::File::open(copy)?.sync_all()?;
+    fs::File::create(status_file(place, file)).map(drop)
+}
+
+/// Returns false if `place` is on another file system. A hard link would not do: PostgreSQL and pg_rewind overwrite
+/// segments in place.
+fn move_file(data_dir: &Path, place: &Path, file: &str) -> io::Result<bool> {
+    let target = place.join("pg_wal").join(file);
+    wal::if_found(fs::remove_file(&target))?;
+    fs::File::create(status_file(place, file))?.sync_all()?;
+    let Err(error) = fs::rename(data_dir.join("pg_wal").join(file), target) else {
+        return wal::if_found(fs::remove_file(status_file(data_dir, file))).map(|_| true);
+    };
+    fs::remove_file(status_file(place, file))?;
+    match error.kind() {
+        io::ErrorKind::CrossesDevices => Ok(false),
+        _ => report_if_recycled(data_dir, file).then_some(true).ok_or(error),
     }
-    kept.iter().try_for_each(|file| wal::if_found(wal::mark_done(data_dir, file)).map(drop))?;
-    Ok(kept.len())
 }
 
 /// Call this after the file was read: a running standby renames a segment before it overwrites it.

@@ -55,7 +55,7 @@ pub fn kept_wal_directories(config: &PostgresConfig) -> Vec<PathBuf> {
 }
 
 /// The segments that end at or before `redo`, each with its end, the oldest first.
-fn segments_before<'a>(names: impl Iterator<Item = &'a String>, redo: Lsn, size: u64) -> Vec<(Lsn, String)> {
+pub(crate) fn segments_before<'a>(names: impl Iterator<Item = &'a String>, redo: Lsn, size: u64) -> Vec<(Lsn, String)> {
     let with_end = |name: &String| Some((wal_sample::start_of(name, size)? + WalBytes::new(size), name.clone()));
     let mut old: Vec<_> = names.filter_map(with_end).filter(|(end, _)| *end <= redo).collect();
     old.sort();

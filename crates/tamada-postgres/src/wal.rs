@@ -12,7 +12,7 @@ use crate::PgError;
 use crate::inspect::wal_sample::SegmentPosition;
 
 /// 24 hexadecimal digits.
-fn is_segment(name: &str) -> bool {
+pub(crate) fn is_segment(name: &str) -> bool {
     name.len() == 24 && name.bytes().all(|b| b.is_ascii_digit() || (b'A'..=b'F').contains(&b))
 }
 

@@ -3,29 +3,57 @@
 use std::path::Path;
 use std::time::Duration;
 
-use tamada_model::{ControlState, Wait};
+use tamada_model::{ControlState, Role, Wait};
 use tamada_net::clock::Deadline;
 use tamada_process::child;
 
 use super::{CancelToken, JobHandle};
 use crate::inspect::control;
 use crate::inspect::wal_sample::SegmentPosition;
+use crate::kept_wal::Keep;
 use crate::markers::Marker;
 use crate::{PgError, Postgres, wal};
 
 impl Postgres {
-    /// Like [`Self::archive_ready`], but copies first, which is faster.
+    /// Precedes a step that would lose the unarchived WAL.
     ///
     /// # Errors
-    /// The job was cancelled or the archive status is unreadable, and the WAL may still be only in `pg_wal`.
+    /// The WAL may still be only in `pg_wal`.
     pub(super) async fn save_unarchived_wal(&self, handle: &JobHandle) -> Result<(), PgError> {
-        if self.has_unarchived_wal().await? && self.keep_unarchived_wal().await.is_err() {
+        self.copy_or_archive_wal(handle).await?;
+        self.move_unsaved_wal(handle).await
+    }
+
+    /// Like [`Self::archive_ready`], but copies first, which is faster.
+    async fn copy_or_archive_wal(&self, handle: &JobHandle) -> Result<(), PgError> {
+        if self.has_unarchived_wal().await? && self.keep_unarchived_wal(Keep::Copy).await.is_err() {
             self.archive_ready(handle).await;
         }
+        Ok(())
+    }
+
+    /// For the WAL that could be neither copied nor archived.
+    pub(super) async fn move_unsaved_wal(&self, handle: &JobHandle) -> Result<(), PgError> {
         if handle.cancel.is_cancelled() {
             return Err(PgError::Cancelled);
         }
-        Ok(())
+        if !self.has_unarchived_wal().await? {
+            return Ok(());
+        }
+        let Err(error) = self.keep_unarchived_wal(Keep::MoveIfNeeded).await else { return Ok(()) };
+        let refusal = PgError::Misconfigured(format!(
+            "this would lose WAL that is not archived ({}); repair the archive, add space, or give that WAL up by \
+             removing {}",
+            error.with_causes(),
+            self.data_dir().join("pg_wal/archive_status/*.ready").display()
+        ));
+        handle
+            .cancel
+            .unless_cancelled(async {
+                tokio::time::sleep(RETRY_PAUSE).await;
+                Err(refusal)
+            })
+            .await
     }
 
     /// Archives or keeps the segments marked `.ready`, which a rewind or a single-user recovery would lose.
@@ -42,7 +70,7 @@ impl Postgres {
                 Ok(()) | Err(PgError::Cancelled) => return,
                 Err(failure) => failure,
             };
-            let Err(error) = self.keep_unarchived_wal().await else { return };
+            let Err(error) = self.keep_unarchived_wal(Keep::Copy).await else { return };
             tracing::error!("{}", error.with_causes());
             // An archive that hangs may come back. A command that fails may do so forever.
             if !matches!(failure, PgError::Stalled(_)) {
@@ -66,13 +94,23 @@ impl Postgres {
     ///
     /// A member without an upstream that has crashed, or was stopped by an earlier agent, may be promoted in a moment.
     /// Its start is not delayed: the WAL is kept when it gets an upstream.
-    pub(super) async fn save_wal_of_former_primary(&self, has_upstream: bool, was_demoted: bool, handle: &JobHandle) {
-        let Some(state) = self.0.data.with(|data| data.control.as_ref().map(|control| control.state)) else { return };
+    /// A standby leader starts in any case, because its site depends on it.
+    pub(super) async fn save_wal_of_former_primary(
+        &self,
+        has_upstream: bool,
+        role: Role,
+        handle: &JobHandle,
+    ) -> Result<(), PgError> {
+        let Some(state) = self.0.data.with(|data| data.control.as_ref().map(|control| control.state)) else {
+            return Ok(());
+        };
         let is_clean = state == ControlState::ShutDown;
-        if is_clean && was_demoted || has_upstream && (is_clean || state.is_dirty_primary()) {
-            // The start notices a cancellation itself, and the search of the standby reports an unreadable status.
-            let _ = self.save_unarchived_wal(handle).await;
+        let is_due = is_clean && self.changes_role(role) || has_upstream && (is_clean || state.is_dirty_primary());
+        // The search of the standby reports an unreadable status.
+        if is_due && self.copy_or_archive_wal(handle).await.is_ok() && has_upstream && role == Role::Replica {
+            self.move_unsaved_wal(handle).await?;
         }
+        Ok(())
     }
 
     /// Archives the segment with the shutdown checkpoint when a cluster is demoted to a standby cluster. Nothing more
@@ -125,6 +163,8 @@ impl Postgres {
     }
 }
 
+/// A step that was refused is tried again at once, and would run `archive_command` each time.
+const RETRY_PAUSE: Duration = Duration::from_secs(3);
 const CONTROL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The default `ttl`.

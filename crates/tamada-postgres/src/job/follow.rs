@@ -21,7 +21,7 @@ impl Postgres {
         let running = self.discover().await?.is_some();
         let changes = self.changes_role(role);
         if !running {
-            self.save_wal_of_former_primary(*upstream != Upstream::None, changes, handle).await;
+            self.save_wal_of_former_primary(*upstream != Upstream::None, role, handle).await?;
         }
         if !running && role == Role::StandbyLeader {
             self.archive_last_segment(handle).await;

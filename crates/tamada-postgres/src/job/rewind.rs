@@ -84,6 +84,9 @@ impl Postgres {
             self.stop_for_rewind(handle).await?;
         }
         self.archive_ready(handle).await;
+        if let Err(error) = self.move_unsaved_wal(handle).await {
+            return Ok(JobEnd::Deferred(format!("cannot rewind from {}: {}", from.name, error.with_causes())));
+        }
         if let Err(why) = self.check_source(&from, upstream, source_has_checkpointed).await {
             tracing::warn!("Can not use {} for rewind: {why}", from.name);
             return Ok(JobEnd::Deferred(why));

@@ -185,6 +185,24 @@ async fn a_member_that_is_reinitialized_keeps_its_unarchived_wal() {
 }
 
 #[tokio::test]
+async fn a_former_primary_neither_follows_nor_is_cloned_while_its_wal_cannot_be_kept() {
+    let (a, segment) = primary_with_unarchived_wal("a").await;
+    let (b, reinitialize) = successor_of(&a).await;
+    let places = ["data".to_owned(), a.config.data_dir.to_string_lossy().replace('/', "_")];
+    let places = places.map(|place| a.dir().join(place + ".unarchived"));
+    places.iter().for_each(|place| std::fs::write(place, "").unwrap());
+    let follow = Job::StartStandby { upstream: b.upstream(), role: Role::Replica, timeout: None };
+    for job in [reinitialize.clone(), follow] {
+        let end = a.run(job).await;
+        assert!(matches!(&end, JobEnd::Failed(why) if why.contains("would lose WAL")), "{end:?}");
+        a.until("it stays down", |facts| !facts.process.is_running()).await;
+    }
+    places.iter().for_each(|place| std::fs::remove_file(place).unwrap());
+    assert_eq!(a.run(reinitialize).await, JobEnd::Done);
+    assert_archives(&a, &segment).await;
+}
+
+#[tokio::test]
 async fn data_with_an_unreadable_archive_status_is_not_removed() {
     let (a, _) = primary_with_unarchived_wal("a").await;
     let (_b, reinitialize) = successor_of(&a).await;

@@ -124,6 +124,33 @@ fn unarchived_wal_leaves_a_full_disk_only_for_the_archive() {
 }
 
 #[test]
+fn a_former_primary_without_room_for_copies_moves_its_unarchived_wal() {
+    on_small_disks("archive_mode: \"on\", archive_command: \"cp %p ../../archive/%f\", ", |hosts, primary| {
+        hosts.succeeds(1 - primary, "mkdir archive");
+        // The other place for the copies is next to the password file, on a large disk.
+        hosts.succeeds(
+            primary,
+            "touch $(dirname $(sed -n 's/^ *pgpass: *//p' /etc/tamada/tamada.yml))/_var_lib_disk_data.unarchived",
+        );
+        let ready = "cd disk/data/pg_wal; ls archive_status | sed -n 's/.ready$//p' | grep -v backup";
+        while hosts.succeeds(primary, ready).lines().count() < 8 {
+            sql(&hosts, primary, NEXT_SEGMENT);
+        }
+        let sums = hosts.succeeds(primary, &format!("{ready} | xargs cksum"));
+        wait("the leader changes", || {
+            hosts.run(0, &format!("tamadactl switchover --force --candidate {}", NAMES[1 - primary])).ok()
+        });
+        await_value(&hosts, 1 - primary, "select pg_is_in_recovery()", "f");
+        assert_recovered(&hosts);
+        wait("the WAL is kept", || hosts.cluster.log(primary).find("unarchived WAL files in /var/lib/disk/"));
+        hosts.succeeds(primary, "mkdir archive");
+        wait("it is archived", || hosts.run(primary, "test ! -d disk/data.unarchived").ok());
+        let archived = hosts.succeeds(primary, "cd archive; cksum *");
+        assert!(sums.lines().all(|line| archived.contains(line)), "{sums}{archived}");
+    });
+}
+
+#[test]
 #[ignore = "make test-all"]
 fn an_abandoned_slot_is_given_up_before_it_fills_a_disk() {
     const HAS_SLOT: &str = "select count(*) from pg_replication_slots where slot_name = 'backup'";
