@@ -44,11 +44,11 @@ pub fn admission(input: &Input<'_>, findings: &mut Findings) {
             }
         };
         let message = format!("on {name}, {subject}: {}", problem.detail);
-        findings.add(status, code, message).on(name).hint(cure(problem.obstacle));
+        findings.add(status, code, message).on(name).hint(cure(problem.obstacle, &problem.detail));
     }
 }
 
-fn cure(obstacle: LoginObstacle) -> String {
+fn cure(obstacle: LoginObstacle, error: &str) -> String {
     match obstacle {
         LoginObstacle::Password => return logins::cure(Verdict::WrongPassword, &["superuser"].into()),
         LoginObstacle::Connections => {
@@ -72,9 +72,13 @@ fn cure(obstacle: LoginObstacle) -> String {
             "connect to template1 on the primary, and run CREATE DATABASE or ALTER DATABASE … ALLOW_CONNECTIONS true \
              for the quoted database"
         }
+        LoginObstacle::Other if ["could not access file", "could not load library"].iter().any(|it| error.contains(it)) => {
+            "install that library, or remove it from the settings of the agent's database or role (psql's \\drds); a \
+             superuser gets in with PGOPTIONS='-c session_preload_libraries= -c local_preload_libraries='"
+        }
         LoginObstacle::Other => {
-            "correct the quoted error in the agent's database or role; PGOPTIONS='-c session_preload_libraries=' gets \
-             a superuser past a library, and '-c event_triggers=off' past a login trigger"
+            "correct the quoted error in the agent's database or role; PGOPTIONS='-c event_triggers=off' gets a \
+             superuser past a login trigger"
         }
     }
     .to_owned()

@@ -31,7 +31,7 @@ pub fn equivalence(input: &Input<'_>, findings: &mut Findings) -> String {
                 false => ("", Status::Warning),
             };
             let effect = if code == Code::CollationDiffers { ", so its indexes on text can miss rows" } else { "" };
-            let hint = format!("{}{}", cure(input, name, code, is_leaders), affected(difference));
+            let hint = format!("{}{}", cure(input, name, code, difference, is_leaders), affected(difference));
             findings
                 .add(status, code, format!("{role}{name} {text}{effect}"))
                 .on(name)
@@ -43,7 +43,7 @@ pub fn equivalence(input: &Input<'_>, findings: &mut Findings) -> String {
 }
 
 /// A running server keeps the libraries and the list of locales with which it has started.
-fn cure(input: &Input<'_>, name: &str, code: Code, is_leaders: bool) -> String {
+fn cure(input: &Input<'_>, name: &str, code: Code, difference: &Difference, is_leaders: bool) -> String {
     let restart = format!("tamadactl restart {} {}", input.scope, shell_word(name));
     if code == Code::CollationDiffers && is_leaders {
         format!("give all members the same version of the library; then {REINDEX}")
@@ -55,11 +55,19 @@ fn cure(input: &Input<'_>, name: &str, code: Code, is_leaders: bool) -> String {
     } else if code == Code::LocaleMissing {
         format!("install the locale on {name} (locale-gen, localedef or a glibc-langpack package), then {restart}")
     } else if code == Code::LibraryMissing {
-        format!(
-            "install its package on {name}, or drop what uses it. If it is a mistake in \
-             session_preload_libraries, do not restart: connect with PGOPTIONS='-c session_preload_libraries=', and \
-             reset that. If shared_preload_libraries lacks it there, add it, and {restart}"
-        )
+        let is_affected = |parameter: &&str| difference.affected.iter().any(|it| it.starts_with(parameter));
+        let is_library = |it: &String| std::path::Path::new(it).file_stem().is_some_and(|it| *it == *difference.name);
+        let mut others = input.cluster.members.iter().filter(|member| member.name.as_str() != name);
+        match ["session_preload_libraries", "local_preload_libraries"].into_iter().find(is_affected) {
+            Some(parameter) => format!(
+                "install its package on {name}, or connect with PGOPTIONS='-c {parameter}=' and remove it from that \
+                 setting"
+            ),
+            None if others.any(|other| other.key.equivalence.iter().flat_map(|it| &it.preloads).any(is_library)) => {
+                format!("{name} needs its package, and the library in shared_preload_libraries; then {restart}")
+            }
+            None => format!("install its package on {name}, or drop what uses it"),
+        }
     } else {
         format!("install or update the extension's package on {name}, or run DROP EXTENSION on the primary")
     }
