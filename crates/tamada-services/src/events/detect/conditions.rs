@@ -116,7 +116,10 @@ pub(super) fn of_cluster(
         match &member.stalled {
             Some(cause) if cluster.leader_name() == Some(name) => {
                 let text = format_args!("the leader {name} is stalled, which affects its clients: {cause}");
-                found.holds(Kind::Stall, subject, Duration::ZERO, text)
+                // An event from before its promotion was about a replica. One more is enough, whatever the clocks say.
+                let promoted_at = promoted_at(cluster, name).filter(|_| found.open(Kind::Stall, subject).len() == 1);
+                let covers = |open: &Event| open.recorded_by == name.as_str() || Some(open.at) >= promoted_at;
+                found.holds_unless(Kind::Stall, subject, Duration::ZERO, text, covers)
             }
             Some(cause) => {
                 found.holds(Kind::Stall, subject, Duration::ZERO, format_args!("{name} is stalled: {cause}"))
@@ -139,6 +142,13 @@ pub(super) fn of_cluster(
     redundancy.into_iter().for_each(|redundancy| voters(&mut found, cluster, redundancy));
     backups(&mut found, cluster);
     found.1
+}
+
+/// When `name` replaced another leader. Its promotions after crashes of its own do not count.
+fn promoted_at(cluster: &Cluster, name: &tamada_model::MemberName) -> Option<tamada_model::Wall> {
+    let history = &cluster.history.as_ref()?.value;
+    let entry = history.iter().rev().take_while(|entry| entry.new_leader.as_ref() == Some(name)).last()?;
+    tamada_wire::time::instant(entry.at.as_deref()?)
 }
 
 fn backups(found: &mut Findings<'_>, cluster: &Cluster) {

@@ -362,6 +362,19 @@ fn a_stall_ends_when_the_member_has_run_for_longer_than_it_takes_to_find_one() {
 }
 
 #[test]
+fn a_stall_is_reported_again_when_the_member_becomes_the_leader() {
+    let mut b = Watcher::new();
+    assert_eq!(b.sees(5, cluster("a", "a b:stalled", &[])), "stall");
+    let mut event = b.list.all()[0].clone();
+    event.recorded_by = "a".into();
+    b.list = EventList::default().merged(&[event]);
+    assert_eq!(b.sees(1, cluster("", "a b:stalled", &[])), "");
+    assert_eq!(b.sees(20, promoted("a b:stalled", "r")), "stall");
+    assert!(b.list.open().any(|event| event.text.starts_with("the leader b is stalled")));
+    assert_eq!(b.sees(60, promoted("a b", "r")), "failover stall-ended");
+}
+
+#[test]
 fn conditions_begin_and_end_once() {
     let mut b = Watcher::new();
     assert_eq!(b.sees(100, cluster("", "a:stalled b", &[])), "stall no-leader");
