@@ -98,7 +98,6 @@ fn disks_that_a_slot_has_filled_recover_by_a_command() {
 }
 
 #[test]
-#[ignore = "make test-all"]
 fn unarchived_wal_leaves_a_full_disk_only_for_the_archive() {
     on_small_disks("archive_mode: \"on\", archive_command: \"cp %p ../../archive/%f\", ", |hosts, primary| {
         hosts.succeeds(1 - primary, "mkdir archive");
@@ -128,10 +127,8 @@ fn a_former_primary_without_room_for_copies_moves_its_unarchived_wal() {
     on_small_disks("archive_mode: \"on\", archive_command: \"cp %p ../../archive/%f\", ", |hosts, primary| {
         hosts.succeeds(1 - primary, "mkdir archive");
         // The other place for the copies is next to the password file, on a large disk.
-        hosts.succeeds(
-            primary,
-            "touch $(dirname $(sed -n 's/^ *pgpass: *//p' /etc/tamada/tamada.yml))/_var_lib_disk_data.unarchived",
-        );
+        let pgpass = "$(grep -o '/[^ \"]*pgpass' /etc/tamada/tamada.yml)";
+        hosts.succeeds(primary, &format!("touch $(dirname {pgpass})/$(echo $PWD/disk/data | tr / _).unarchived"));
         let ready = "cd disk/data/pg_wal; ls archive_status | sed -n 's/.ready$//p' | grep -v backup";
         while hosts.succeeds(primary, ready).lines().count() < 8 {
             sql(&hosts, primary, NEXT_SEGMENT);
@@ -142,7 +139,7 @@ fn a_former_primary_without_room_for_copies_moves_its_unarchived_wal() {
         });
         await_value(&hosts, 1 - primary, "select pg_is_in_recovery()", "f");
         assert_recovered(&hosts);
-        wait("the WAL is kept", || hosts.cluster.log(primary).find("unarchived WAL files in /var/lib/disk/"));
+        wait("the WAL is kept", || hosts.cluster.log(primary).find("/disk/data.unarchived/"));
         hosts.succeeds(primary, "mkdir archive");
         wait("it is archived", || hosts.run(primary, "test ! -d disk/data.unarchived").ok());
         let archived = hosts.succeeds(primary, "cd archive; cksum *");
@@ -151,7 +148,6 @@ fn a_former_primary_without_room_for_copies_moves_its_unarchived_wal() {
 }
 
 #[test]
-#[ignore = "make test-all"]
 fn an_abandoned_slot_is_given_up_before_it_fills_a_disk() {
     const HAS_SLOT: &str = "select count(*) from pg_replication_slots where slot_name = 'backup'";
     on_small_disks("", |hosts, primary| {

@@ -82,18 +82,34 @@ fn a_damaged_page_on_the_leader_is_cured_without_a_loss() {
     });
 }
 
+/// Sets the times in `pg_control` back by a day. The layout differs by version, so they and the CRC are found by value.
+fn backdate_checkpoint(control: &std::path::Path) {
+    let crc = |bytes: &[u8]| {
+        let bit = |crc: u32, _| (crc >> 1) ^ ((crc & 1) * 0x82F6_3B78);
+        (!bytes.iter().fold(!0, |crc, byte| (0..8).fold(crc ^ u32::from(*byte), bit))).to_ne_bytes()
+    };
+    let (mut bytes, now) = (fs::read(control).unwrap(), std::time::UNIX_EPOCH.elapsed().unwrap().as_secs());
+    let end = (4..512).step_by(4).find(|end| bytes[*end..].starts_with(&crc(&bytes[..*end]))).expect("it has a CRC");
+    for field in bytes[..end].as_chunks_mut().0.iter_mut().filter(|it| u64::from_ne_bytes(**it).abs_diff(now) < 3600) {
+        *field = (now - 86_400).to_ne_bytes();
+    }
+    bytes.truncate(end);
+    bytes.extend(crc(&bytes));
+    fs::File::options().write(true).open(control).unwrap().write_all_at(&bytes, 0).unwrap();
+}
+
 #[test]
-#[ignore = "make test-all"]
 fn checkpoints_that_fail_are_reported() {
     let mut cluster = TestCluster::new(DcsKind::Etcd, 1);
     cluster.start(0);
     cluster.wait_for_cluster(0);
-    cluster.configure(0, &json!({"postgresql": {"parameters": {"checkpoint_timeout": 30, "max_wal_size": 32}}}));
+    cluster.configure(0, &json!({"postgresql": {"parameters": {"max_wal_size": 32}}}));
     let (needed, aside) = (cluster.data_dir(0).join("pg_logical/mappings"), cluster.base.join("mappings"));
     fs::rename(&needed, &aside).unwrap();
     cluster.sql(0, "SELECT pg_logical_emit_message(true, '', repeat('x', 70 << 20))").unwrap();
-    cluster.begins("checkpoint-overdue");
     cluster.sql(0, "CHECKPOINT").unwrap_err();
+    backdate_checkpoint(&cluster.data_dir(0).join("global/pg_control"));
+    cluster.begins("checkpoint-overdue");
     fs::rename(aside, needed).unwrap();
     cluster.sql(0, "CHECKPOINT").unwrap();
     cluster.ends("checkpoint-overdue");

@@ -135,7 +135,6 @@ fn locks_full_slots_and_a_replicas_crashes_are_events_and_leave_the_leader_alone
 }
 
 #[test]
-#[ignore = "make test-all"]
 fn a_hang_causes_one_restart_and_crashes_of_every_primary_one_failover() {
     Hosts::with_a_past(|hosts| {
         let name = hosts.wait_for_replicas(0, 1);
