@@ -191,6 +191,7 @@ stage_common "$work/common"
 build_debs
 build_rpms
 build_tarball
+scripts/collection.sh "$version" >"$work/out/ansible-tamada-$version.tar.gz"
 (cd "$work/out" && sha256sum -- * >"$work/SHA256SUMS")
 mkdir -p "$out"
 mv "$work"/out/* "$work/SHA256SUMS" "$out"

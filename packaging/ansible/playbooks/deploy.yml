@@ -1,0 +1,8 @@
+---
+- name: Deploy the cluster
+  hosts: ~^tamada_(databases|witnesses|applications)$
+  become: true
+  gather_facts: false
+  any_errors_fatal: true
+  roles:
+    - tamada.cluster.tamada

@@ -1,0 +1,23 @@
+---
+- name: Check the cluster, and find its leader
+  hosts: ~^tamada_(databases|witnesses)$
+  become: true
+  gather_subset: [min]
+  any_errors_fatal: true
+  tasks:
+    - name: Put the hosts in order
+      ansible.builtin.import_role:
+        name: tamada.cluster.tamada
+        tasks_from: patch_order
+
+- name: Patch one host at a time, the leader last
+  hosts: "{{ groups.tamada_patch_first | default([]) + groups.tamada_patch_last | default([]) or '!all' }}"
+  become: true
+  gather_facts: false
+  any_errors_fatal: true
+  serial: 1
+  tasks:
+    - name: Patch and reboot
+      ansible.builtin.import_role:
+        name: tamada.cluster.tamada
+        tasks_from: patch

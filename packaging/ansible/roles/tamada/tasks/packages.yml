@@ -1,0 +1,45 @@
+---
+- name: Copy Tamada's package
+  ansible.builtin.copy:
+    src: '{{ tamada_package }}'
+    dest: /var/cache/tamada-package/
+    mode: '0644'
+  diff: false
+  register: tamada_upload
+  when: tamada_package is search('[.](deb|rpm)$')
+
+# A mirror that is down must not hold up a change of the configuration.
+- name: Update the package lists
+  ansible.builtin.apt:
+    update_cache: true
+    cache_valid_time: '{{ 3600 if tamada_is_installed else 0 }}'
+  register: tamada_lists
+  changed_when: false
+  failed_when: tamada_lists is failed and not tamada_is_installed
+  when: ansible_facts.os_family == 'Debian' and not ansible_check_mode
+
+# Tamada comes first: its package keeps Debian from creating a cluster of its own.
+- name: Install Tamada
+  when: not (ansible_check_mode and tamada_upload is changed)
+  vars:
+    tamada_is_file: '{{ tamada_upload is not skipped }}'
+    tamada_copy: /var/cache/tamada-package/{{ tamada_package | basename }}
+  block:
+    - name: Install Tamada with apt
+      ansible.builtin.apt:
+        deb: '{{ tamada_copy if tamada_is_file else omit }}'
+        name: '{{ omit if tamada_is_file else tamada_package }}'
+      when: ansible_facts.os_family == 'Debian'
+
+    - name: Install Tamada with dnf
+      ansible.builtin.dnf:
+        name: '{{ tamada_copy if tamada_is_file else tamada_package }}'
+        # `make dist` does not sign its packages.
+        disable_gpg_check: '{{ tamada_is_file }}'
+      when: ansible_facts.os_family == 'RedHat'
+
+- name: Install PostgreSQL and pgBackRest, or PgBouncer
+  ansible.builtin.package:
+    name: "{{ ['pgbouncer'] if tamada_host.kind == 'pooler' else tamada_postgresql_packages + ['pgbackrest'] + tamada_extra_packages }}"
+    state: present
+  when: tamada_host.kind in ['database', 'pooler']
