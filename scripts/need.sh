@@ -18,7 +18,7 @@
 #   drivers   a Java compiler, and a Python that can install drivers and Patroni
 #   bench     the same, wrk and Node.js
 #   packaging   readelf, rpmbuild and jq, for `make dist`
-#   containers  debootstrap, systemd-nspawn, lintian, rpmlint and Podman, for `make package-test`
+#   containers  debootstrap, systemd-nspawn, lintian, rpmlint, SSH, venv and Podman, for `make package-test`
 #   kernel    User-mode Linux, for the test of a kernel's watchdog; only where the distribution has it
 #
 # Packages come from the distribution (Debian, Ubuntu), with sudo where we are not root. Nothing that the packages
@@ -113,6 +113,9 @@ need() {
       if ! [ -x /usr/sbin/debootstrap ]; then missing+=(debootstrap); fi
       want systemd-nspawn systemd-container
       want lintian lintian
+      want ssh openssh-client
+      want dpkg-scanpackages dpkg-dev
+      if ! /usr/bin/python3 -c 'import ensurepip' 2>/dev/null; then missing+=(python3-venv); fi
       want rpmlint rpmlint
       want podman podman
       want runc runc

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # What `make package-test` runs: lints the packages, and then uses them on three Debian 12 containers with a real
-# systemd, starting with the README's commands. Then it builds the container image and runs the Compose example. It
-# needs root. DIST_DIR names ready packages to test.
+# systemd, starting with the README's commands, and through Ansible on Debian 13. Then it builds the container image
+# and runs the Compose example. It needs root. DIST_DIR names ready packages to test.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/lib.sh
@@ -28,6 +28,13 @@ as_root scripts/package-test/containers.sh "$dist"
 for scenario in day_two adopt_a_server application_host; do
   as_root env SCENARIOS=$scenario scripts/package-test/containers.sh "$dist"
 done
+
+ansible=$cache/ansible-2.19.15-26.11.0
+if ! [ -x "$ansible/bin/ansible-lint" ]; then
+  /usr/bin/python3 -m venv "$ansible"
+  "$ansible/bin/pip" install --quiet ansible-core==2.19.15 ansible-lint==26.11.0
+fi
+as_root env SUITE=trixie ANSIBLE_BIN="$ansible/bin" SCENARIOS=with_ansible scripts/package-test/containers.sh "$dist"
 
 if conda_program >/dev/null; then
   for scenario in backups_and_a_major_upgrade drills_and_disasters; do

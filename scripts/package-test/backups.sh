@@ -44,6 +44,7 @@ backups_and_a_major_upgrade() {
   quietly db1 "$(manual major-upgrade --finalize) --force"
   settle db1 1
   for host in db1 db2; do expect "$host" "sudo -u postgres psql -c 'select version()'" 'PostgreSQL 18'; done
+  has_own_memory db1 db2
   quietly db1 "$(manual backup-schedule 'backups verify')"
   healthy db1
   await "the client commits" has_committed_since "$(commits)"

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Boots the containers db1 to db3 on a private network, runs scenarios.sh with them, and removes them.
-# containers.sh DIR, as root; DIR has the packages.
+# containers.sh DIR, as root; DIR has the packages. SUITE=trixie boots Debian 13 instead of 12.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 . scripts/lib.sh
@@ -10,16 +10,18 @@ PATH=$PATH:/usr/sbin:/sbin
 dist=$1
 hosts=(db1 db2 db3)
 # Two layers of one file system: Debian, and what apt needs to install the test's packages without a network.
-debian=$cache/bookworm
+suite=${SUITE:-bookworm}
+debian=$cache/$suite
 packages=(postgresql patroni pgbouncer vip-manager rpm)
-downloads=$cache/bookworm-packages-$(cksum <<<"${packages[*]}" | cut -d ' ' -f 1)
+if [ "$suite" = trixie ]; then packages=(postgresql-17{,-timescaledb} pgb{ackrest,ouncer} openssh-server python3-apt xz-utils); fi
+downloads=$cache/$suite-packages-$(cksum <<<"${packages[*]}" | cut -d ' ' -f 1)
 
 prepare_layers() {
   if ! [ -d "$debian" ]; then
-    say "Bootstrapping Debian 12 in $debian; this is done once."
+    say "Bootstrapping Debian $suite in $debian; this is done once."
     rm -rf "$debian.new"
     debootstrap --variant=minbase --include=systemd,systemd-sysv,dbus,iproute2,procps,sudo,ca-certificates \
-      bookworm "$debian.new" http://deb.debian.org/debian >/dev/null
+      "$suite" "$debian.new" http://deb.debian.org/debian >/dev/null
     mv "$debian.new" "$debian"
   fi
   if [ -d "$downloads" ]; then return; fi
@@ -41,7 +43,7 @@ echo force-unsafe-io >/etc/dpkg/dpkg.cfg.d/unsafe-io
 echo 'APT::Install-Recommends false; APT::Get::Assume-Yes true;' >/etc/apt/apt.conf.d/unattended
 apt-get update </dev/null
 apt-get install "$@" </dev/null
-apt-get purge 'postgresql*' patroni pgbouncer vip-manager </dev/null
+apt-get purge 'postgresql*' pgbackrest patroni pgbouncer vip-manager </dev/null
 rm -rf /usr/sbin/policy-rc.d /var/{lib,log}/postgresql /etc/postgresql*
 userdel postgres
 echo '127.0.0.1 localhost' >/etc/hosts
@@ -84,20 +86,29 @@ on() { # HOST COMMAND
     PATH=/usr/local/bin:/usr/sbin:/usr/bin bash -eo pipefail -c "cd; $2" </dev/null
 }
 
-has_booted() { # HOST NSPAWN_PID
-  pgrep --parent "$2" --exact systemd >"$work/$1/pid" && on "$1" 'systemctl is-active multi-user.target'
+# Also finds the new first process after a reboot.
+has_booted() { # HOST
+  pgrep --parent "$(cat "$work/$1/nspawn")" --exact systemd >"$work/$1/pid" && on "$1" 'systemctl is-active multi-user.target'
 }
 
-boot() { # HOST
+# systemd-nspawn exits with 133 for a reboot.
+run_container() { # HOST
   (
     for group in $(own_control_groups); do
       mkdir -p "$group/${work##*/}/$1.$BASHPID"
       say "$BASHPID" >"$group/${work##*/}/$1.$BASHPID/cgroup.procs"
     done
+    say "$BASHPID" >"$work/$1/nspawn"
+    # Debian 13's systemd needs version 2 of control groups.
+    if [ "$suite" = trixie ]; then export SYSTEMD_NSPAWN_UNIFIED_HIERARCHY=1; fi
     exec systemd-nspawn --directory "$work/$1/root" --machine "$1" --boot --register=no --keep-unit --link-journal=no \
       --network-namespace-path "/run/netns/$1" --capability CAP_NET_ADMIN --resolv-conf=off --console=pipe
-  ) </dev/null >>"$work/$1/console" 2>&1 &
-  await "$1 has booted" has_booted "$1" $!
+  ) || if [ $? = 133 ]; then run_container "$1"; fi
+}
+
+boot() { # HOST
+  run_container "$1" </dev/null >>"$work/$1/console" 2>&1 &
+  await "$1 has booted" has_booted "$1"
 }
 
 # The death of a container's first process kills all others at once.
@@ -117,6 +128,9 @@ create() { # HOST NUMBER
   : >"$root/etc/machine-id"
   # As Debian's installer writes it: a host's own name resolves to a loopback address.
   printf '10.0.0.%s db%s\n' 1 1 2 2 3 3 | sed "s/.* $1\$/127.0.1.1 $1/" >>"$root/etc/hosts"
+  # `tamada init install` sizes PostgreSQL by this limit, so the hosts are of unequal size.
+  mkdir "$root/etc/systemd/system/system.slice.d"
+  printf '[Slice]\nMemoryMax=%sM\n' $((2000 + 100 * $2)) >"$root/etc/systemd/system/system.slice.d/memory.conf"
   ip netns add "$1"
   ip link add "$1" type veth peer name ens3 netns "$1"
   ip link set "$1" master bridge up

@@ -34,6 +34,15 @@ run_as_printed() { # HEADING [PAGE]
 
 printed() { grep -qF -- "$1" "$work/printed" || fail "The commands did not print \"$1\", but: $(<"$work/printed")"; }
 sql() { on "$1" "cd /; sudo -u postgres psql -Atc \"$2\""; }
+
+# A quarter of the limit that `create` sets.
+has_own_memory() { # CONTAINER…
+  local host
+  for host in "$@"; do
+    [ "$(sql "$host" 'show shared_buffers')" = $((500 + 25 * ${host#db}))MB ] || fail "$host has another host's shared_buffers."
+  done
+}
+
 commits() { on app 'wc -l <acknowledged'; }
 has_committed_since() { [ "$(commits)" -gt "$1" ]; }
 
@@ -93,6 +102,7 @@ make_a_cluster_with_a_past() {
   ip -n "$lost" address flush to 10.0.0.10
   boot "$lost"
   settle db1 1
+  has_own_memory db1 db2
 }
 
 no_commit_is_lost() {

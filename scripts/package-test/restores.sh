@@ -24,6 +24,7 @@ a_drill() {
   settle db4 0
   on_the_spare_host 'Check it'
   has_the_orders db4
+  has_own_memory db4
   [ "$(sql db4 'show max_worker_processes')" = 0 ] || fail "The copy is not isolated."
   on_the_spare_host 'Let its jobs run'
   [ "$(sql db4 'show max_worker_processes')" != 0 ] || fail "The copy is still isolated."

@@ -313,6 +313,7 @@ replace_vip_manager() {
 . scripts/package-test/backups.sh
 . scripts/package-test/restores.sh
 . scripts/package-test/application-host.sh
+. scripts/package-test/ansible.sh
 
 scenarios=(follow_the_readme check_installed_files survive_autoremove run_the_demo survive_a_power_failure
   restart_all_hosts shut_down_a_host replace_a_host reload upgrade_under_the_primary kill_the_agent remove_and_purge

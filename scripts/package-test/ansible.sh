@@ -1,0 +1,230 @@
+# shellcheck shell=bash disable=SC2016,SC2154
+# The Ansible collection over SSH: the manual's page on TimescaleDB as printed, and what can go wrong around it. It needs
+# SUITE=trixie, and Ansible's programs in ANSIBLE_BIN. scenarios.sh sources this after day-two.sh.
+
+. scripts/package-test/control-machine.sh
+ansible_page=docs/start/timescaledb.md
+
+# Every run is verbose, and its output is kept for the search for secrets.
+try_on_control() { # COMMANDS
+  (cd "$control" && ANSIBLE_VERBOSITY=3 ANSIBLE_DIFF_ALWAYS=1 bash -ec "$1") </dev/null 2>&1 |
+    tee -a "$work/all-output" >"$work/printed"
+}
+
+last_output() { grep -v '^<' "$work/printed" | tail -n 80; }
+on_control() { try_on_control "$1" || fail "\`$1\` failed: $(last_output)"; }
+playbook() { say "ansible-playbook -i inventory.yml tamada.cluster.$*"; }
+has_changed() { grep -qE ' : ok=.* changed=[1-9]' "$work/printed"; }
+did_not_change() { if has_changed; then fail "It has changed something: $(grep -E '^(TASK|changed)' "$work/printed" | grep -B 1 ^changed)"; fi; }
+boot_ids() { for host in "$@"; do has_booted "$host" >/dev/null && on "$host" 'cat /proc/sys/kernel/random/boot_id'; done; }
+query() { on_control "$(grep '^export PG' $ansible_page); psql -Atc \"$1\"" && cat "$work/printed"; }
+
+section() { # HEADING
+  [ -n "$(commands_under "$1" $ansible_page)" ] || fail "$ansible_page has no commands under \"$1\"."
+  on_control "$(grep '^export PG' $ansible_page; commands_under "$1" $ansible_page | grep -v '^sudo apt')"
+}
+
+refused() { # TEXT PLAYBOOK ARGUMENT…
+  if try_on_control "$(playbook "${@:2}")"; then fail "\`${*:2}\` was not refused."; fi
+  grep -qF -- "$1" "$work/printed" || fail "The refusal lacks \"$1\": $(last_output)"
+}
+
+changes_nothing() {
+  local mode
+  for mode in '' --check; do
+    on_control "$(playbook deploy $mode)"
+    did_not_change
+  done
+}
+
+fresh_hosts() {
+  prepare_control_machine
+  create db4 4
+  create app1 5
+  hosts+=(db4 app1)
+  for host in "${hosts[@]}"; do offer_ssh "$host"; done
+}
+
+check_before_the_first_run() {
+  section 'Prepare the control machine'
+  on_control 'ansible-galaxy collection verify --offline tamada.cluster'
+  on_control "cp -r '$PWD/packaging/ansible' source; cd source; env -u ANSIBLE_VERBOSITY ansible-lint --offline"
+  section 'Describe the cluster'
+  on_control "$(playbook deploy --check)"
+  printed 'Install db2 at 10.0.0.2 as database host of the new cluster main.'
+  refused 'A new cluster needs all its hosts.' deploy --limit db1
+  on_control 'test ! -e .tamada; ssh admin@10.0.0.1 test ! -e /usr/bin/tamada'
+}
+
+deploy_in_one_command() {
+  section Deploy
+  printed 'restored on'
+  section 'Create a database'
+  has_own_memory db1 db2
+  on_control 'test "$(ls .tamada/main)" = ca'
+  changes_nothing
+}
+
+edit_the_file() {
+  # To override a default is no finding of doctor, which would stop the patching later.
+  sql db1 "alter system set maintenance_work_mem = '99MB'" >/dev/null
+  section 'Change a parameter'
+  grep -q '"+.*work_mem: 32MB' "$work/printed" || fail "--diff did not show the change."
+  [ "$(query 'show work_mem')" = 32MB ] || fail "The parameter has not changed."
+  on_control "sed -i 's/work_mem/work_mme/' cluster.yml"
+  refused work_mme deploy
+  on_control "sed -i 's/work_mme/work_mem/' cluster.yml"
+}
+
+never_a_second_cluster() {
+  on_control 'mv .tamada kept'
+  refused 'does not create a second cluster' deploy
+  on_control 'test ! -e .tamada; tamada init --name main --output .tamada/main db1=10.0.0.1 db2=10.0.0.2 --witness 10.0.0.3'
+  refused 'has another CA' deploy
+  # A new machine in place of all hosts.
+  on_control 'rm -r .tamada; mv kept .tamada; sed -i.kept "/db2:/d; /witness:/d; s/10.0.0.1}/10.0.0.4}/" inventory.yml'
+  refused 'no database host of this inventory has it' deploy
+  did_not_change
+  on_control 'mv inventory.yml.kept inventory.yml'
+}
+
+write_until_stopped() {
+  local id
+  eval "$(grep '^export PG' $ansible_page)"
+  for ((id = 1; ; id++)); do
+    if timeout 5 psql -qc "insert into readings (value) values ($id)" 2>/dev/null; then say $id; fi
+    sleep 0.2
+  done
+}
+
+patch_under_writes() {
+  local writer before order
+  publish_patch 2
+  before=$(boot_ids db1 db2 db3)
+  write_until_stopped >"$work/acknowledged" &
+  writer=$!
+
+  # The doubt arises in the middle of the run: the witness stops when the replica's packages are upgraded.
+  settle db1 1
+  quietly "$(other_than "$leader")" "echo 'DPkg::Post-Invoke {\"cd /mnt/backup; touch stop; while [ -e stop ]; do sleep 1; done\";};' \
+    >/etc/apt/apt.conf.d/doubt"
+  quietly db3 "systemd-run sh -c 'cd /mnt/backup; until [ -e stop ]; do sleep 1; done; systemctl stop tamada-witness; rm stop'"
+  refused dcs-node-down patch
+  [ "$(boot_ids db1 db2 db3)" = "$before" ] || fail "A host was rebooted without the witness."
+  quietly "$(other_than "$leader")" 'rm /etc/apt/apt.conf.d/doubt'
+  quietly db3 'systemctl start tamada-witness'
+  healthy db1
+
+  on_control "$(playbook patch --check)"
+  [ "$(boot_ids db1 db2 db3)" = "$before" ] || fail "--check has rebooted a host."
+  section 'Patch the hosts'
+  kill "$writer"
+  order=$(awk '/^TASK/ { reboot = /: Reboot]/ } reboot && /^changed/ { printf "%s", $2 }' "$work/printed")
+  [ "$order" = "[$(other_than "$leader")][witness][$leader]" ] || fail "The leader was $leader, and the order $order."
+  [ "$(boot_ids db1 db2 db3 | grep -cvxF "$before")" = 3 ] || fail "Not every host was rebooted."
+  for host in db1 db2 db3; do expect "$host" 'dpkg -s patched' 'Version: 2'; done
+  query 'select value from readings' >"$work/rows"
+  [ -s "$work/acknowledged" ] || fail "The client has committed nothing."
+  if grep -vxFf "$work/rows" "$work/acknowledged"; then fail "These commits are lost."; fi
+  say "  all $(wc -l <"$work/acknowledged") acknowledged commits are there"
+}
+
+# Kills the playbook and its children as soon as the command succeeds.
+interrupt_deploy() { # COMMAND…
+  local group
+  (cd "$control" && exec setsid bash -c "$(playbook deploy)") </dev/null >/dev/null 2>&1 &
+  group=$!
+  await "the playbook is under way" "$@"
+  kill -TERM -- "-$group"
+  wait "$group" || true
+}
+
+add_hosts_with_an_interruption() {
+  on_control "sed -i '/db2:/a\\    db3: {ansible_host: 10.0.0.4}' inventory.yml
+    echo 'tamada_applications: {hosts: {app1: {ansible_host: 10.0.0.5, tamada_pooler: true}}}' >>inventory.yml"
+  refused 'With --limit, include' deploy --limit db3
+  interrupt_deploy test -e "$work/db4/root/etc/tamada/tamada.yml"
+  on_control "$(playbook deploy)"
+  quietly app1 'apt install postgresql-client-17'
+  settle db1 2
+  has_own_memory db4
+  quietly app1 "$(grep '^export PG' $ansible_page); PGSSLROOTCERT=/etc/tamada/ca.crt psql -h localhost -c 'table readings'"
+  expect db1 'tamadactl pooler list' app1
+}
+
+replace_a_lost_host() {
+  quietly db4 'systemctl disable --now tamada; rm -r /etc/tamada /var/lib/postgresql/main'
+  power_off db4
+  refused UNREACHABLE deploy
+  on_control "$(playbook deploy --limit "'!db3'")"
+  boot db4
+  on_control "$(playbook deploy --limit db1,db3)"
+  settle db1 2
+  quietly db4 '! grep ^bootstrap: /etc/tamada/tamada.yml'
+}
+
+secrets_and_host_settings() {
+  mkdir -p "$control/group_vars"
+  cat >"$control/group_vars/all.yml" <<'EOF'
+tamada_webhook: http://10.0.0.254:8065/hooks/never-shown
+tamada_host_settings:
+  vip:
+    programs:
+      address: 10.0.0.10
+      claim: echo {{ inventory_hostname }} >/mnt/backup/owner
+      check: grep -x {{ inventory_hostname }} /mnt/backup/owner
+      environment: {CLOUD_TOKEN: never-shown}
+EOF
+  on_control "sed -i '/work_mem/a\\    shared_buffers: 64MB' cluster.yml; $(playbook deploy)"
+  for host in db1 db2 db4; do [ "$(sql $host 'show shared_buffers')" = 64MB ] || fail "The file does not override $host's default."; done
+  settle db1 2
+  await "the leader has claimed the address" grep -x "$leader" "$work/backup/owner"
+  refused vip.programs deploy -e "'{tamada_host_settings: {vip: {programs: {address: 10.0.0.10}}}}'"
+  changes_nothing
+}
+
+remove_only_when_told() {
+  local remove="-e '{tamada_remove: [db1, app1]}'"
+  on_control "sed -i '/db1:/d; /app1:/d' inventory.yml; $(playbook deploy)"
+  printed 'db1 is not in the inventory, and stays'
+  did_not_change
+  on_control "$(playbook deploy --check "$remove")"
+  has_changed || fail "--check does not show the removal."
+  settle db2 2
+  on_control "$(playbook deploy "$remove")"
+  settle db2 1
+  on_control "$(playbook deploy "$remove")"
+  did_not_change
+}
+
+no_secret_was_shown() {
+  local secret
+  for secret in never-shown 'PRIVATE KEY' $(jq -r '.secrets[]' "$control/.tamada/main/ca/cluster.json"); do
+    if grep -m 1 -F -- "$secret" "$work/all-output"; then fail "Ansible has printed a secret."; fi
+  done
+  for host in "${hosts[@]}"; do quietly "$host" 'test ! -e /run/tamada-install; ! journalctl | grep never-shown'; done
+}
+
+# Another cluster, on the host that is free now.
+interrupt_a_first_run() {
+  quietly app1 'tamada init uninstall'
+  on_control "rm group_vars/all.yml; sed -i '/db2:/d; /witness:/d; s/10.0.0.4}/10.0.0.5}/; s/tamada_vips.*/tamada_cluster: other/' inventory.yml"
+  interrupt_deploy test -e "$control/.tamada/other/ca/cluster.json"
+  interrupt_deploy on app1 'systemctl is-active tamada'
+  on_control "$(playbook deploy); test \$(ls .tamada/other) = ca"
+  expect app1 'tamadactl backups' 'restored on'
+}
+
+with_ansible() {
+  local step host
+  # The disk of the machine that runs the test is not the cluster's fault.
+  mkdir -p "$work/control/group_vars"
+  say 'tamada_doctor_ignore: [disk-space-low, disk-inodes-low]' |
+    tee "$work/control/group_vars"/tamada_{databases,witnesses}.yml >/dev/null
+  for step in fresh_hosts check_before_the_first_run deploy_in_one_command edit_the_file never_a_second_cluster \
+    patch_under_writes add_hosts_with_an_interruption replace_a_lost_host secrets_and_host_settings \
+    remove_only_when_told no_secret_was_shown interrupt_a_first_run; do
+    say "[$SECONDS s]   ${step//_/ }"
+    "$step"
+  done
+}
