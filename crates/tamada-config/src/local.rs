@@ -170,10 +170,13 @@ fn from_path(path: &Path, environment: Environment) -> Result<LocalConfig, LoadE
     Ok(LocalConfig::new(all, Source::Path(path.to_owned()), environment))
 }
 
-/// The file itself, or the `.yml` and `.yaml` files of a directory in the order of their names.
+/// The file and then its drop-ins in `FILE.d`, or the `.yml` and `.yaml` files of a directory in the order of their names.
 fn files_of(path: &Path) -> Result<Vec<PathBuf>, ValidationError> {
     if path.is_file() {
-        return Ok(vec![path.to_owned()]);
+        let mut directory = path.to_owned();
+        directory.as_mut_os_string().push(".d");
+        let drop_ins = if directory.is_dir() { files_of(&directory)? } else { Vec::new() };
+        return Ok([vec![path.to_owned()], drop_ins].concat());
     }
     if !path.is_dir() {
         return Err(file_error(path, "invalid config path: neither a file nor a directory".to_owned()));
