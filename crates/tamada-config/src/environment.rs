@@ -15,6 +15,7 @@ use crate::nearest::nearest;
 use crate::path;
 use crate::probe;
 use crate::rows::{self, Env, Kind, Row};
+use crate::secret_files::{self, CREDENTIALS_DIRECTORY};
 use crate::yaml::{self, Budget, Limit};
 
 /// Holds the whole configuration as YAML. The other variables are ignored when it is used.
@@ -23,7 +24,8 @@ pub const CONFIGURATION: &str = "PATRONI_CONFIGURATION";
 const PREFIX: &str = "PATRONI_";
 
 /// Variables that set no key, but that the settings depend on.
-const OTHER_VARIABLES: [&str; 5] = ["HOME", "PATH", "KUBECONFIG", "KUBERNETES_SERVICE_HOST", "KUBERNETES_SERVICE_PORT"];
+const OTHER_VARIABLES: [&str; 6] =
+    [CREDENTIALS_DIRECTORY, "HOME", "PATH", "KUBECONFIG", "KUBERNETES_SERVICE_HOST", "KUBERNETES_SERVICE_PORT"];
 
 /// Pairs of old and new name. The old variable is read only if the new one is not set.
 const OLD_NAMES: [(&str, &str); 3] = [
@@ -50,6 +52,7 @@ pub struct Settings {
 impl Settings {
     /// Applies settings of higher precedence.
     pub(crate) fn overlay(&mut self, other: Settings) {
+        secret_files::remove_overridden(&mut self.document, &other.document);
         document::patch(&mut self.document, &other.document);
         self.locations.extend(other.locations);
         self.warnings.extend(other.warnings);

@@ -176,7 +176,8 @@ impl Walk<'_> {
             }
             Some(Value::Object(entries)) if row.kind == Kind::Map => self.entries(row.path, &entries, row.layer),
             Some(value) => {
-                let is_secret = matches!(row.kind, Kind::Secret | Kind::SecretMap);
+                let is_from_file = row.file_path().is_some_and(|path| at(self.layers.local.written(), &path).is_some());
+                let is_secret = is_from_file || matches!(row.kind, Kind::Secret | Kind::SecretMap);
                 let shown = if is_secret { redact::MASK.into() } else { redact::masked(&value) };
                 let (origin, note) = self.origin(row.section(), row.key(), row.layer);
                 self.add(row.path.to_owned(), shown, origin, note);

@@ -2,7 +2,8 @@
 //!
 //! [`load`] reads a member's local configuration. [`check`] turns it into typed settings, or into a list of all errors
 //! with their locations. No other crate validates the configuration. Apart from reading and writing configuration
-//! files, only `probe` (for `--validate-config` and the sample), `directory` and `secrets::copy` access the host.
+//! files, only `probe` (for `--validate-config` and the sample), `directory`, `secret_files` and `secrets::copy`
+//! access the host.
 
 mod accept;
 pub mod backup_repository;
@@ -33,6 +34,7 @@ pub mod rows;
 mod sample;
 pub mod schedule;
 pub mod schema;
+mod secret_files;
 pub mod secrets;
 pub mod timing;
 mod validate;
@@ -61,4 +63,5 @@ pub use redact::{MASK, key as printable_key, masked_entry};
 pub use reference::reference_markdown;
 pub use restart_only::StartValues;
 pub use sample::{sample, write_sample};
+pub use secret_files::{CREDENTIALS_DIRECTORY, SecretReader};
 pub use validate::{Problem, validate};

@@ -8,8 +8,10 @@ use tamada_model::{Document, document};
 
 use crate::environment::{CONFIGURATION, Environment, Settings};
 use crate::error::{LoadError, Location, ValidationError, location_of};
+use crate::path::at;
 use crate::redact;
-use crate::secrets::Secrets;
+use crate::secret_files::{self, CREDENTIALS_DIRECTORY, SecretFiles};
+use crate::secrets::{Secrets, overlay};
 use crate::yaml::{self, Budget};
 
 /// The limit on the number of files in a configuration directory.
@@ -21,6 +23,9 @@ const MAX_DUPLICATES: usize = 20;
 #[derive(Clone, PartialEq, Debug)]
 pub struct LocalConfig {
     settings: Settings,
+    /// The document before the secrets were read from their files.
+    written: Document,
+    secret_files: SecretFiles,
     source: Source,
     environment: Environment,
     /// The path that was given, if it does not exist.
@@ -53,12 +58,23 @@ pub fn load(path: Option<&Path>, environment: Environment) -> Result<LocalConfig
 }
 
 impl LocalConfig {
-    fn new(settings: Settings, source: Source, environment: Environment) -> Self {
-        Self { settings, source, environment, missing: None, secrets: Secrets::default() }
+    fn new(mut settings: Settings, source: Source, environment: Environment) -> Self {
+        let written = settings.document.clone();
+        let secret_files = secret_files::resolve(&mut settings, environment.get(CREDENTIALS_DIRECTORY));
+        Self { settings, written, secret_files, source, environment, missing: None, secrets: Secrets::default() }
     }
 
     pub fn document(&self) -> &Document {
         &self.settings.document
+    }
+
+    pub(crate) fn written(&self) -> &Document {
+        &self.written
+    }
+
+    /// An error for each secret that could not be read from its file, and whose key passes the filter.
+    pub fn unread_secrets(&self, is_needed: impl Fn(&str) -> bool) -> Vec<ValidationError> {
+        self.secret_files.errors.iter().filter(|(path, _)| is_needed(path)).map(|(_, error)| error.clone()).collect()
     }
 
     pub fn secrets(&self) -> &Secrets {
@@ -106,22 +122,38 @@ impl LocalConfig {
         &self.environment
     }
 
-    /// Reads the files again, with the variables that were read at startup. `None` if the configuration is not from
-    /// files.
+    /// Reads the files again, with the variables that were read at startup. `None` if there is no file.
     pub fn reload(&self) -> Option<Result<LocalConfig, LoadError>> {
-        self.path().map(|path| Ok(from_path(path, self.environment.clone())?.with_secrets(self.secrets.clone())))
+        let read = match self.path() {
+            Some(path) => from_path(path, self.environment.clone()),
+            None if self.secret_files.keys.is_empty() => return None,
+            None => from_variables(self.environment.clone()),
+        };
+        Some(read.map(|new| {
+            let mut new = new.with_secrets(self.secrets.clone());
+            let document = &new.settings.document;
+            for path in new.secret_files.keys.iter().filter(|path| at(document, path) != at(self.document(), path)) {
+                if overlay::overrides(&new.secrets, document, path) {
+                    new.settings.warnings.push(format!(
+                        "{path}_file has a new value, but the one that tamadactl has stored in the DCS overrides it"
+                    ));
+                }
+            }
+            new
+        }))
     }
 
     /// The configuration as one YAML document, variables included, as `--validate-config --print` shows it.
     pub fn to_yaml(&self) -> String {
         let how = yaml::DumpOptions { width: 80, ..yaml::DumpOptions::default() };
-        yaml::dump_with(&Value::Object(self.settings.document.clone()), how)
+        yaml::dump_with(&Value::Object(self.written.clone()), how)
     }
 
     /// Whether both have the same keys, values and secrets. Locations are not compared.
     pub fn has_same_content(&self, other: &LocalConfig) -> bool {
         let (a, b) = (self.document(), other.document());
         self.secrets == other.secrets
+            && self.secret_files == other.secret_files
             && a.len() == b.len()
             && a.iter().all(|(key, value)| b.get(key).is_some_and(|other| document::same(value, other)))
     }

@@ -14,7 +14,7 @@ Every key that Tamada reads. [Configuration](../operate/configuration.md) explai
 
 | Column | Meaning |
 |---|---|
-| Key | The path in the YAML file, and the environment variable that overrides it. `<method>` is a name of your choice. |
+| Key | The path in the YAML file, and the environment variable that overrides it. A secret also has a key that [names its file](../operate/secret-files.md). `<method>` is a name of your choice. |
 | Set in | *local*: the member's file or environment. *dynamic*: `tamadactl edit-config`, or `bootstrap.dcs` for a new cluster. *both*: either, and the local value wins. |
 | Takes effect | *reload*: on `tamadactl reload` or SIGHUP for a local key, at once for a dynamic one. *never*: the key is accepted for compatibility with Patroni and has no effect. |
 
@@ -60,6 +60,7 @@ fn table_of(row: &Row) -> &'static str {
 
 fn write_row(page: &mut String, row: &Row) {
     let variable = row.variable().map(|name| format!("<br>`{name}`")).unwrap_or_default();
+    let file = row.file_path().map(|path| format!("<br>`{path}`")).unwrap_or_default();
     let default = row.default_text();
     let default = if default.is_empty() { default } else { format!("`{default}`") };
     let layer = match row.layer {
@@ -69,7 +70,7 @@ fn write_row(page: &mut String, row: &Row) {
     };
     let effect = if row.kind == Kind::Section { "" } else { &row.takes_effect.to_string() };
     let (path, kind, help) = (row.path, type_name(row.kind), row.help);
-    let _ = writeln!(page, "| `{path}`{variable} | {kind} | {default} | {layer} | {effect} | {help} |");
+    let _ = writeln!(page, "| `{path}`{file}{variable} | {kind} | {default} | {layer} | {effect} | {help} |");
 }
 
 fn write_shared_parameters(page: &mut String) {

@@ -101,12 +101,18 @@ async fn execute(words: &[String], prog: &str, env: Env, mut console: Console) -
         Failure::Aborted => ctx.if_interrupted.take().unwrap_or(failure),
         other => other,
     });
+    let has_failed = outcome.is_err();
     let code = finish(&mut ctx.console, outcome);
     tokio::select! {
         () = claim::release(&mut ctx) => {}
         () = interrupted(&child_has_terminal) => {}
     }
     ctx.print_dcs_advice();
+    // A secret of the DCS is an error of its own. Any other may be why the command has failed.
+    let is_of_dcs = |path: &str| tamada_config::rows::DCS_SECTIONS.iter().any(|section| path.starts_with(section));
+    for error in ctx.local_config().unread_secrets(|path| has_failed && !is_of_dcs(path)) {
+        ctx.console.print_error(&format!("Warning: {error}"));
+    }
     code
 }
 

@@ -158,6 +158,7 @@ fn resolve<R: Read>(
     if entries.is_empty() {
         entries.push((String::new(), common.clone()));
     }
+    entries.iter_mut().for_each(|(_, layer)| source::read_secrets(layer, &host.variables, report));
     let vips: Vec<_> = entries.iter_mut().map(|(place, layer)| address::vip(layer, place, host, report)).collect();
     let keeps_on_exit = is_on(&common, keys::KEEP_ON_EXIT, report);
     let is_verbose = is_on(&common, keys::VERBOSE, report);

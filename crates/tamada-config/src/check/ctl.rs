@@ -57,6 +57,8 @@ pub fn check_for_ctl(local: &LocalConfig, dcs_url: Option<&str>) -> Result<CtlSe
         rows::DCS_SECTIONS.iter().any(|section| path.starts_with(section))
             && !required::is_in_unused_dcs(&document, path)
     }));
+    let configured_dcs = rows::chosen_dcs(&document).filter(|_| dcs_url.is_none());
+    errors.extend(local.unread_secrets(|path| path.split('.').next() == configured_dcs));
     errors.extend(required::dcs_errors(local, &document));
     if !errors.is_empty() {
         return Err(errors);

@@ -15,7 +15,8 @@ pub const RESERVED_NAME: &str = "__patroni_strict_sync_replica_placeholder__";
 
 /// An error for each invalid value in the local configuration. The keys of a DCS that is not used may be anything.
 pub fn invalid_local_values(local: &LocalConfig) -> Vec<ValidationError> {
-    invalid_values(local, local.document(), |path| !is_in_unused_dcs(local.document(), path))
+    let is_used = |path: &str| !is_in_unused_dcs(local.document(), path);
+    [local.unread_secrets(is_used), invalid_values(local, local.document(), is_used)].concat()
 }
 
 pub fn is_in_unused_dcs(document: &Document, path: &str) -> bool {

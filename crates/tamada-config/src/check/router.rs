@@ -72,6 +72,7 @@ pub fn check_for_router(local: &LocalConfig) -> Result<RouterSettings, Vec<Valid
     }
     let is_used = |path: &str| ["router", "log", "citus", "site"].contains(&path.split('.').next().unwrap_or_default());
     let mut errors = required::invalid_values(local, document, is_used);
+    errors.extend(local.unread_secrets(|path| path.starts_with("ctl.")));
     errors.extend(problems(local, document));
     let needed = [
         ("scope", "set the name of the cluster"),

@@ -38,6 +38,9 @@ pub fn check_for_voter(local: &LocalConfig) -> Result<VoterSettings, Vec<Validat
     let document = local.document();
     let is_used = |path: &str| ["raft", "log"].contains(&path.split('.').next().unwrap_or_default());
     let mut errors = required::invalid_values(local, document, is_used);
+    errors.extend(
+        local.unread_secrets(|path| is_used(path) || path.starts_with("notify.") || path.starts_with("secrets.")),
+    );
     let to_error = |(path, problem): (&str, String)| required::error_at(local, path, problem);
     if document.get("raft").is_some_and(Value::is_object) {
         errors.extend(raft::problems(document).into_iter().map(to_error));

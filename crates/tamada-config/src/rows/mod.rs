@@ -351,6 +351,12 @@ impl Row {
         }
     }
 
+    /// For a secret, the key that names its file in the local configuration.
+    pub fn file_path(&self) -> Option<String> {
+        let is_secret = matches!(self.kind, Kind::Secret | Kind::SecretMap) || self.path == key!("pgbouncer.consoles");
+        is_secret.then(|| format!("{}_file", self.path))
+    }
+
     /// The last part of the path.
     pub fn key(&self) -> &'static str {
         self.path.rsplit_once('.').map_or(self.path, |(_, key)| key)

@@ -208,6 +208,31 @@ fn writing_out_a_documented_default_changes_nothing() {
 }
 
 #[test]
+fn every_secret_can_come_from_a_file_that_the_local_configuration_names() {
+    let directory = TempDir::new();
+    for (row, path) in keys().filter_map(|row| Some((row, row.file_path()?))) {
+        let [value, _] = two_values(row);
+        let file = |secret: &Value| json!(directory.file("secret", &format!("{}\n", scalar_text(secret))));
+        let files = match &value {
+            Value::Object(entries) => json!({"one": file(&entries["one"])}),
+            Value::Array(items) => json!([file(&items[0])]),
+            secret => file(secret),
+        };
+        let (mut local, dynamic) = fixture(row.path);
+        let nested = |path: &str, value| path.rsplit('.').fold(value, |value, key| json!({key: value}));
+        for change in [nested(row.path, Value::Null), nested(&path, files.clone())] {
+            patch(&mut local, change.as_object().unwrap());
+        }
+        let checked = check(&directory.load(&Value::Object(local).to_string()), Some(&dynamic)).expect(&path);
+        let start_values = BASE.start_values.clone();
+        let checked = CheckedConfig { warnings: Vec::new(), bootstrap_dcs: Document::new(), start_values, ..checked };
+        assert_eq!(Some(checked), outcome(row, Source::File, value).0, "{path}");
+        let in_dcs = Row { path: path.leak(), ..*row };
+        assert_eq!(outcome(&in_dcs, Source::Dynamic, files).0, outcome(&in_dcs, Source::Dynamic, Value::Null).0);
+    }
+}
+
+#[test]
 fn the_walk_finds_a_key_that_nothing_reads() {
     let level = keys().find(|row| row.path == "log.level").unwrap();
     assert!(is_obeyed(level, Source::File));

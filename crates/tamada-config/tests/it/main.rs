@@ -22,6 +22,7 @@ mod redaction;
 mod rest_security;
 mod restart_only;
 mod router;
+mod secret_files;
 mod sections;
 mod settings;
 mod validator;

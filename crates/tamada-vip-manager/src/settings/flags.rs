@@ -95,5 +95,6 @@ pub fn usage(program: &str) -> String {
         let _ = writeln!(text, "  --{:<25} {}", key.name, key.help);
     }
     text + "\nA setting can also be a key in the file, or a variable such as VIP_TRIGGER_KEY.\n\
+            A password or token can come from a file, as with --raft-password-file.\n\
             A flag overrides a variable, and a variable overrides the file."
 }

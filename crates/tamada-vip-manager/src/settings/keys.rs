@@ -50,6 +50,8 @@ macro_rules! keys {
 pub const HOSTING_TYPE: &str = "hosting-type";
 /// The list of several addresses, in a file only.
 pub const VIPS: &str = "vips";
+/// After the name of a secret, it makes the value the path of a file that has the secret.
+pub const FILE_SUFFIX: &str = "-file";
 pub const VARIABLE_PREFIX: &str = "VIP_";
 
 keys! {
@@ -92,7 +94,8 @@ impl Key {
     /// The key with this current or old name, in any case.
     pub fn named(name: &str) -> Option<Key> {
         let name = dashed(name);
-        ALL.iter().copied().find(|key| key.name == name || key.old_names.contains(&name.as_str()))
+        let is_file_of = |key: &Key| key.kind == Kind::Secret && name.strip_suffix(FILE_SUFFIX) == Some(key.name);
+        ALL.iter().copied().find(|key| key.name == name || is_file_of(key) || key.old_names.contains(&name.as_str()))
     }
 
     pub fn variable(self) -> String {

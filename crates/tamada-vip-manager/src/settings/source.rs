@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 
+use tamada_config::{CREDENTIALS_DIRECTORY, SecretReader};
+
 use super::keys::{self, HOSTING_TYPE, Key, Kind, Scope, VARIABLE_PREFIX};
 use super::report::Report;
 
@@ -53,7 +55,11 @@ impl Setting {
     }
 
     fn is_deprecated(&self, key: Key) -> bool {
-        !self.name.eq_ignore_ascii_case(&self.spelling_of(key))
+        !self.names_secret_file(key) && !self.name.eq_ignore_ascii_case(&self.spelling_of(key))
+    }
+
+    fn names_secret_file(&self, key: Key) -> bool {
+        key.kind == Kind::Secret && keys::dashed(&self.name).ends_with(keys::FILE_SUFFIX)
     }
 
     fn is_hosting_type(&self) -> bool {
@@ -97,6 +103,20 @@ pub fn layer(settings: Vec<Setting>, widest: Scope, report: &mut Report) -> Laye
         layer.insert(key, setting);
     }
     layer
+}
+
+/// Replaces the path of each secret's file with the secret.
+pub fn read_secrets(layer: &mut Layer, environment: &[(String, String)], report: &mut Report) {
+    let credentials_directory =
+        environment.iter().find(|(name, _)| name == CREDENTIALS_DIRECTORY).map(|(_, value)| value.as_str());
+    for (_, setting) in layer.iter_mut().filter(|(key, setting)| setting.names_secret_file(**key)) {
+        let named_in = if let Origin::File { path, .. } = &setting.origin { Some(path.as_path()) } else { None };
+        let reader = SecretReader { credentials_directory, named_in, is_one_line: true };
+        match reader.read(&setting.value) {
+            Ok(secret) => setting.value = secret,
+            Err(error) => report.fail(format!("{setting}: {error}")),
+        }
+    }
 }
 
 /// Decides between two settings of one key in one source.

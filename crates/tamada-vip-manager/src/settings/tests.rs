@@ -306,3 +306,17 @@ fn a_long_list_is_not_multiplied_by_the_rest_of_the_file() {
         "configuration file F is not valid at line 3: ip must be a single value"
     );
 }
+
+#[test]
+fn a_secret_can_come_from_a_file() {
+    let path = std::env::temp_dir().join(format!("tamada-vip-secret-{}", std::process::id()));
+    std::fs::write(&path, "007\r\n").unwrap();
+    let from_file = format!("etcd-user: u\netcd-password-file: {}\n", path.display());
+    let expected = vip("", "etcd-user: u\netcd-password: '007'");
+    assert_eq!(vip("", &from_file), expected);
+    assert_eq!(vip(&format!("--etcd-password-file={}", path.display()), "etcd-user: u\netcd-password: x"), expected);
+    assert!(with_minimal("", &format!("{from_file}etcd-password: x")).1.contains("Conflicting settings"));
+    std::fs::remove_file(&path).unwrap();
+    assert!(with_minimal("", &from_file).1.contains("etcd-password-file (F, line 6): cannot use /"));
+    assert_eq!(vip("VIP_ETCD_PASSWORD=007", &from_file), expected);
+}
