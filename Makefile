@@ -37,7 +37,7 @@ quick: rust-if-missing
 	@scripts/need.sh rust compiler linters patch
 	@scripts/quick.sh
 
-TEST_NEEDS = rust compiler cluster etcd3 zookeeper routing drivers backup linters promtool patch
+TEST_NEEDS = rust compiler cluster etcd3 zookeeper routing dns drivers backup linters promtool patch
 
 test: rust-if-missing
 	@scripts/need.sh $(TEST_NEEDS)

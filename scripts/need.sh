@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs what a step needs, and only what is missing: scripts/need.sh make|compiler|c++|rust|cluster|etcd3|zookeeper|routing|backup|linters|promtool|browser|patch|pip|kernel …
+# Installs what a step needs, and only what is missing: scripts/need.sh make|compiler|c++|rust|cluster|etcd3|zookeeper|routing|dns|backup|linters|promtool|browser|patch|pip|kernel …
 #
 #   make      GNU make
 #   compiler  a C compiler and linker, for the Rust crates that contain C, and OpenSSL with its headers
@@ -9,6 +9,7 @@
 #   etcd3     etcd, for `make demo DCS=etcd3` and the tests
 #   zookeeper ZooKeeper and Java, for the tests
 #   routing   PgBouncer and HAProxy, for the tests
+#   dns       Knot DNS, nsupdate and dig, for the test of the DNS recipe
 #   backup    pgBackRest, for the tests
 #   linters   shellcheck, and what installs Python's linters
 #   promtool  Prometheus's checker, for the tests of metrics and alerts
@@ -88,6 +89,10 @@ need() {
       want_server pgbouncer pgbouncer
       want_server haproxy haproxy
       ;;
+    dns)
+      if ! [ -x /usr/sbin/knotd ]; then missing+=(knot); services+=(knot.service); fi
+      want nsupdate bind9-dnsutils
+      ;;
     backup) want pgbackrest pgbackrest ;;
     pip) if ! python3 -m pip --version >/dev/null 2>&1; then missing+=(python3-pip); fi ;;
     linters)
@@ -143,7 +148,7 @@ need() {
       if ! [ -x /usr/sbin/nft ]; then missing+=(nftables); fi
       if ! [ -e /usr/share/zoneinfo/Europe/Berlin ]; then missing+=(tzdata); fi
       ;;
-    *) fail "need.sh: unknown argument '$1'; expected make, compiler, c++, rust, cluster, etcd3, zookeeper, routing, backup, linters, promtool, browser, drivers, pip or kernel." ;;
+    *) fail "need.sh: unknown argument '$1'; expected make, compiler, c++, rust, cluster, etcd3, zookeeper, routing, dns, backup, linters, promtool, browser, drivers, pip or kernel." ;;
   esac
 }
 

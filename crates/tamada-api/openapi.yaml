@@ -1128,6 +1128,7 @@ components:
               interface: {type: [string, "null"]}
               role: {enum: [primary, replica]}
               up: {type: boolean}
+              programs: {type: boolean, description: Present for the address of vip.programs.}
               error: {type: [string, "null"]}
         patroni:
           type: object

@@ -157,6 +157,7 @@ impl Walk<'_> {
         let top = row.top_section();
         let is_unused_feature = match top {
             "pgbouncer" => self.layers.checked.pgbouncer.is_none(),
+            "vip" => row.section() == "vip.programs" && self.layers.checked.vip.programs.is_none(),
             _ => OPTIONAL_FEATURES.contains(&top) && at(self.document_of(row), top).is_none(),
         };
         row.is_literal()

@@ -44,8 +44,9 @@ use tamada_model::controlled;
 use tamada_net::address;
 
 pub use check::{
-    CheckedConfig, CtlSettings, DcsUrlError, NotifyConfig, PgBouncerConfig, VipAddress, VipConfig, VipRole,
-    VoterSettings, check, check_for_ctl, check_for_voter, check_running, dcs_from_url, dcs_servers, listen_warning,
+    CheckedConfig, CtlSettings, DcsUrlError, NotifyConfig, PgBouncerConfig, VipAddress, VipConfig, VipPrograms,
+    VipRole, VoterSettings, check, check_for_ctl, check_for_voter, check_running, dcs_from_url, dcs_servers,
+    listen_warning,
 };
 pub use check::{RouterConfig, RouterSettings, check_for_router, citus_group};
 pub use environment::Environment;

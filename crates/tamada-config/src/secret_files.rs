@@ -121,7 +121,7 @@ pub fn resolve(settings: &mut Settings, credentials_directory: Option<&str>) -> 
         let Some(files) = files else { continue };
         let location = location_of(locations, &path).cloned();
         let named_in = if let Some(Location::File { file, .. }) = &location { Some(file.as_path()) } else { None };
-        let is_one_line = row.kind != Kind::SecretMap && row.path != key!("notify.command");
+        let is_one_line = ![key!("notify.command"), key!("vip.programs.environment")].contains(&row.path);
         let value =
             SecretReader { credentials_directory, named_in, is_one_line }.value(row, &files, at(document, row.path));
         locations.extend(location.clone().map(|location| (row.path.to_owned(), location)));

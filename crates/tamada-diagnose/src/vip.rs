@@ -48,9 +48,20 @@ impl PrimaryAddresses {
 
     /// Says where the address is configured, if this member lacks it.
     pub fn not_configured(&self, member: &MemberName, ip: &str) -> Option<String> {
-        let others = self.members_where(|address| address.ip == ip).join(", ");
-        (self.0.contains_key(member) && self.entry(member, ip).is_none())
-            .then(|| format!("it is in vip.addresses on {others}, but not on {member}"))
+        let has_programs = self.has_programs(ip);
+        let matches = |address: &VipStatus| address.ip == ip && address.has_programs == has_programs;
+        let others = self.members_where(matches).join(", ");
+        (!self.0.get(member)?.iter().any(matches))
+            .then(|| format!("it is in {} on {others}, but not on {member}", self.key(ip)))
+    }
+
+    fn has_programs(&self, ip: &str) -> bool {
+        self.0.values().flatten().any(|address| address.ip == ip && address.has_programs)
+    }
+
+    /// The key that every member needs for this address.
+    pub fn key(&self, ip: &str) -> &'static str {
+        if self.has_programs(ip) { "vip.programs" } else { "vip.addresses" }
     }
 
     /// Why this member would not have the address as the leader.

@@ -11,6 +11,7 @@ pub mod file_limit;
 pub mod foreign_variables;
 pub mod group;
 pub mod installed;
+pub mod leased;
 pub mod pasteable;
 pub mod pid_1;
 pub mod runner;

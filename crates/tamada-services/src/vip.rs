@@ -7,12 +7,14 @@
 //! ```
 //!
 //! While the keeper has an address, `clients` lists its connections and resets those of former owners, and `copy` sends
-//! the list to the other members.
+//! the list to the other members. `programs` follows `primary` too, and moves an address with the operator's commands.
 
 mod addresses;
 mod clients;
 mod copy;
+mod failure;
 mod primary;
+mod programs;
 mod replica;
 mod status;
 
@@ -22,7 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use futures_util::future::OptionFuture;
+use futures_util::future::{OptionFuture, join};
 use tamada_config::{VipAddress, VipConfig, VipRole};
 use tamada_core::Agent;
 use tamada_fence::capabilities;
@@ -37,7 +39,9 @@ use crate::Context;
 use crate::dcs::Opener;
 use addresses::Addresses;
 use clients::{Clients, Tracked};
+pub(crate) use failure::OUTPUT_MARK;
 use primary::{Facts, Ownership};
+use programs::Programs;
 use replica::{Candidacy, Contender};
 pub use status::VipStatus;
 
@@ -57,6 +61,7 @@ pub struct Vips {
     dcs: Arc<DcsConfig>,
     scope: DcsScope,
     primary: Ownership,
+    programs: Programs,
     contenders: BTreeMap<IpAddr, Contender>,
 }
 
@@ -74,6 +79,7 @@ impl Vips {
             dcs: Arc::new(checked.dcs.clone().without_service()),
             scope: checked.dcs_scope.clone(),
             primary: Ownership::default(),
+            programs: Programs::start(&context.runner),
             contenders: BTreeMap::new(),
         };
         vips.configure(&checked.vip);
@@ -85,12 +91,14 @@ impl Vips {
             config: self.config.subscribe(),
             addresses: self.addresses.subscribe(),
             tracked: self.tracked.subscribe(),
+            programs: self.programs.clone(),
         }
     }
 
     /// Applies a new configuration. [`update`](Self::update) must follow.
     pub fn configure(&mut self, config: &VipConfig) {
         let before = self.config.send_replace(config.clone());
+        self.programs.configure(config.programs.as_ref());
         if !config.addresses.is_empty() && self.addresses.borrow().is_none() {
             self.start();
         }
@@ -150,16 +158,22 @@ impl Vips {
     /// Follows the core's state. Called after every event.
     pub fn update(&mut self, agent: &Agent, is_stale: bool) {
         let config = self.config.borrow();
-        let Some(addresses) = self.addresses.borrow().clone().filter(|_| !config.addresses.is_empty()) else {
+        if config.addresses.is_empty() && config.programs.is_none() {
             self.primary.forget();
+            self.programs.set_lease(None);
             return;
-        };
+        }
         let now = clock::now();
         let report = agent.report(now);
         if let Some((clients, peers)) = self.clients.as_ref().zip(copy::peers(&report)) {
             clients.set_peers(peers);
         }
-        let desired = self.primary.decide(&Facts::of(&report, agent.state().lease), now.mono);
+        let facts = Facts::of(&report, agent.state().lease);
+        let desired = self.primary.decide(&facts, now.mono);
+        // Unlike an address on an interface, a command needs a running lease in a pause too.
+        let owns = matches!(desired, Desired::Own { .. });
+        self.programs.set_lease(facts.lease.filter(|lease| owns && now.mono < lease.fence_at()));
+        let Some(addresses) = self.addresses.borrow().clone() else { return };
         let view = StatusView::new(&report, now.mono);
         for VipAddress { vip, role } in &config.addresses {
             let VipRole::Replica { max_lag } = *role else {
@@ -187,15 +201,16 @@ impl Vips {
         }
     }
 
-    /// The leader lock is about to be released. The future ends when the primary's addresses are gone.
-    pub fn before_release(&mut self) -> impl Future<Output = ()> + use<> {
+    /// The leader lock is about to be released, after a clean shutdown or not. The future ends when the primary's
+    /// addresses are gone.
+    pub fn before_release(&mut self, is_clean: bool) -> impl Future<Output = ()> + use<> {
         self.primary.release();
         let addresses = self.addresses.borrow().clone();
         let config = self.config.borrow();
         let primary = config.addresses.iter().filter(|address| address.role == VipRole::Primary);
         let vips: Vec<VirtualIp> = primary.map(|address| address.vip.clone()).collect();
         let removed = addresses.map(|addresses| addresses.remove(vips));
-        OptionFuture::from(removed).map(drop)
+        join(OptionFuture::from(removed), self.programs.before_release(is_clean)).map(drop)
     }
 
     /// The agent is exiting. In a pause PostgreSQL keeps running, so the primary keeps its addresses.
@@ -204,7 +219,7 @@ impl Vips {
             contender.stop().await;
         }
         if !paused {
-            self.before_release().await;
+            self.before_release(false).await;
         }
         let Some(addresses) = self.addresses.borrow().clone() else { return };
         // The keeper has logged any failure.
@@ -222,7 +237,7 @@ pub fn withhold_capabilities() {
 
 /// For `--validate-config`: what would keep this host from owning its addresses. None of it prevents a start.
 pub async fn host_warnings(config: &VipConfig) -> Vec<String> {
-    let mut warnings = Vec::new();
+    let mut warnings = Vec::from_iter(config.programs.as_ref().and_then(programs::missing_program));
     for VipAddress { vip, .. } in &config.addresses {
         let problem = match tamada_vip::has_carrier(vip.interface()).await {
             Ok(true) => continue,

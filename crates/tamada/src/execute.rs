@@ -102,7 +102,8 @@ impl Executor {
             }
             Effect::Dcs { write, timeout } => {
                 let (dcs, metrics, events) = (self.dcs.clone(), self.metrics.clone(), self.events.clone());
-                let removal = matches!(write, DcsWrite::Release { .. }).then(|| self.vips.before_release());
+                let is_clean = matches!(write, DcsWrite::Release { last: Some(_) });
+                let removal = matches!(write, DcsWrite::Release { .. }).then(|| self.vips.before_release(is_clean));
                 let claim = self.claim.clone();
                 self.spawn(async move {
                     OptionFuture::from(removal).await;

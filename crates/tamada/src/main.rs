@@ -29,7 +29,7 @@ use tamada_config::command_line::{Action, Program, USAGE};
 use tamada_config::{Environment, command_line};
 use tamada_init::generate_config::{self, GenerateError};
 use tamada_model::AgentVersion;
-use tamada_process::{allocator, pid_1};
+use tamada_process::{allocator, leased, pid_1};
 
 fn main() -> ExitCode {
     allocator::tune_allocator();
@@ -55,6 +55,7 @@ fn main() -> ExitCode {
         (_, Some("guard")) => tamada_fence::guard::run(rest()),
         (_, Some(tamada_fence::guard::own_unit::COMMAND)) => tamada_fence::guard::own_unit::run(),
         (_, Some(tamada_pgbouncer::holder::COMMAND)) => tamada_pgbouncer::holder::run(),
+        (_, Some(leased::COMMAND)) => leased::supervise(rest()),
         _ => start(Program::Agent, arguments, &name),
     }
 }

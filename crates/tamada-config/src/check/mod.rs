@@ -28,6 +28,7 @@ mod settings;
 mod slots;
 mod url;
 mod vip;
+mod vip_programs;
 mod voter;
 mod watchdog;
 mod zookeeper;
@@ -62,6 +63,7 @@ pub use settings::settings;
 pub(crate) use settings::standby_slots_obstacle;
 pub use slots::permanent as permanent_slots;
 pub use vip::{VipAddress, VipConfig, VipRole, listen_warning};
+pub use vip_programs::VipPrograms;
 pub use voter::{VoterSettings, check_for_voter};
 
 /// A member's complete, validated configuration.
@@ -137,6 +139,7 @@ fn check_with(
     errors.extend(secrets::errors(local, &effective));
     errors.extend(pgbouncer::errors(local, &effective));
     errors.extend(vip::errors(local, &effective));
+    errors.extend(vip_programs::errors(local, &effective));
     if !errors.is_empty() {
         return Err(errors);
     }
@@ -174,7 +177,7 @@ fn check_with(
         notify: notify::notify(&effective),
         backup_schedule: backup_schedule(&dynamic_in_force),
         pgbouncer: pgbouncer::pgbouncer(&effective, &dynamic_in_force, &mut warnings),
-        vip: vip::vip(&effective, &postgres, &mut warnings),
+        vip: vip::vip(local, &effective, &postgres, &mut warnings),
         me,
         settings,
         postgres,

@@ -8,6 +8,7 @@ use tamada_model::{Document, PostgresConfig};
 use tamada_vip::{Announcements, VirtualIp};
 
 use super::required::error_at;
+use super::vip_programs::{VipPrograms, programs};
 use super::{dcs, raft};
 use crate::address::{split, unbracket};
 use crate::error::ValidationError;
@@ -27,6 +28,7 @@ const OWN_ADDRESSES: [&str; 3] =
 pub struct VipConfig {
     pub addresses: Vec<VipAddress>,
     pub announcements: Announcements,
+    pub programs: Option<VipPrograms>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -58,7 +60,12 @@ pub fn errors(local: &LocalConfig, effective: &Document) -> Vec<ValidationError>
     addresses(effective).1.into_iter().map(|problem| error_at(local, key!("vip.addresses"), problem)).collect()
 }
 
-pub fn vip(effective: &Document, postgres: &PostgresConfig, warnings: &mut Vec<String>) -> VipConfig {
+pub fn vip(
+    local: &LocalConfig,
+    effective: &Document,
+    postgres: &PostgresConfig,
+    warnings: &mut Vec<String>,
+) -> VipConfig {
     let mut limited = |row: Row| {
         let (value, limited) = (row.integer::<i64>(effective), row.clamped(effective));
         let Range { min, max, .. } = row.range();
@@ -72,7 +79,11 @@ pub fn vip(effective: &Document, postgres: &PostgresConfig, warnings: &mut Vec<S
     let addresses = addresses(effective).0;
     warnings
         .extend(addresses.iter().filter_map(|address| listen_warning(address.vip.ip(), &postgres.listen_addresses)));
-    VipConfig { addresses, announcements: Announcements { count, pause } }
+    VipConfig {
+        addresses,
+        announcements: Announcements { count, pause },
+        programs: programs(local, effective, postgres),
+    }
 }
 
 /// PostgreSQL binds its addresses when it starts, usually before this host has the virtual IP.
@@ -98,7 +109,8 @@ pub fn listen_warning(ip: IpAddr, listen_addresses: &str) -> Option<String> {
 fn addresses(effective: &Document) -> (Vec<VipAddress>, Vec<String>) {
     let (mut valid, mut problems) = (Vec::<VipAddress>::new(), Vec::new());
     let entries = at(effective, key!("vip.addresses")).and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
-    if at(effective, key!("vip")).is_some_and(Value::is_object) && at(effective, key!("vip.addresses")).is_none() {
+    let is_empty = at(effective, key!("vip.addresses")).or(at(effective, key!("vip.programs"))).is_none();
+    if at(effective, key!("vip")).is_some_and(Value::is_object) && is_empty {
         problems.push("is missing: list entries such as {address: 10.0.0.10/24, interface: eth0}".to_owned());
     }
     if entries.len() > MAX_ADDRESSES {

@@ -51,7 +51,7 @@ fn two_values(row: &Row) -> [Value; 2] {
         Kind::Anything if row.key() == "retriable_http_codes" => [json!([401]), json!([402])],
         Kind::Secret if row.section() == "secrets" => ["a", "b"].map(|letter| json!(letter.repeat(32))),
         Kind::Text if row.path == "backup.repository" => [json!("/one"), json!("/two")],
-        Kind::Text if ["namespace", "stanza"].contains(&row.key()) => [json!("one"), json!("two")],
+        Kind::Text if ["address", "namespace", "stanza"].contains(&row.key()) => [json!("one"), json!("two")],
         Kind::Text | Kind::Secret | Kind::Scalar | Kind::DataDir | Kind::BinDir | Kind::Binary | Kind::LogFormat => {
             [json!("%(one)s"), json!("%(two)s")]
         }
@@ -92,6 +92,7 @@ fn fixture(path: &str) -> (Document, Document) {
         _ if path.starts_with("zookeeper.") => "{etcd3: null, zookeeper: {hosts: h}}".to_owned(),
         _ if path.starts_with("citus.") => "{citus: {group: 1, database: d}}".to_owned(),
         _ if path.starts_with("router.") => "{router: {read_write: 'h:8'}}".to_owned(),
+        _ if path.starts_with("vip.programs.") => "{vip: {programs: {address: a, claim: b, check: c}}}".to_owned(),
         _ if path.starts_with("vip.") => "{vip: {addresses: []}}".to_owned(),
         _ if path.starts_with("backup.") => "{backup: {pgbackrest: {stanza: s}}}".to_owned(),
         _ if path.starts_with("pgbouncer.") => "{pgbouncer: {consoles: [host=h]}}".to_owned(),
@@ -223,7 +224,10 @@ fn every_secret_can_come_from_a_file_that_the_local_configuration_names() {
         for change in [nested(row.path, Value::Null), nested(&path, files.clone())] {
             patch(&mut local, change.as_object().unwrap());
         }
-        let checked = check(&directory.load(&Value::Object(local).to_string()), Some(&dynamic)).expect(&path);
+        let mut checked = check(&directory.load(&Value::Object(local).to_string()), Some(&dynamic)).expect(&path);
+        if let Some(programs) = &mut checked.vip.programs {
+            assert_eq!(std::mem::take(&mut programs.from_files), ["one"]);
+        }
         let start_values = BASE.start_values.clone();
         let checked = CheckedConfig { warnings: Vec::new(), bootstrap_dcs: Document::new(), start_values, ..checked };
         assert_eq!(Some(checked), outcome(row, Source::File, value).0, "{path}");

@@ -20,8 +20,10 @@ use tokio::sync::watch;
 
 use super::addresses::Addresses;
 use super::clients::Tracked;
+use super::programs::{Programs, missing_program};
 use crate::diagnostics::ProblemSource;
 
+const FAILURE_HINT: &str = "remove the cause, or correct the vip section and reload; the agent keeps trying";
 const PROBE_THREADS: usize = 8;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -30,6 +32,18 @@ pub struct VipStatus {
     pub(super) config: watch::Receiver<VipConfig>,
     pub(super) addresses: watch::Receiver<Option<Addresses>>,
     pub(super) tracked: watch::Receiver<BTreeMap<IpAddr, Tracked>>,
+    pub(super) programs: Programs,
+}
+
+/// An address as it is reported. One that is in both `vip.addresses` and `vip.programs` is up if both have it.
+struct Entry {
+    address: String,
+    ip: Option<IpAddr>,
+    interface: Option<String>,
+    role: VipRole,
+    is_up: bool,
+    has_programs: bool,
+    error: Option<String>,
 }
 
 impl VipStatus {
@@ -48,6 +62,35 @@ impl VipStatus {
         statuses.collect()
     }
 
+    fn entries(&self) -> Vec<Entry> {
+        let entry = |(role, Status { vip, present, error, .. }): (VipRole, Status)| Entry {
+            address: vip.to_string(),
+            ip: Some(vip.ip()),
+            interface: Some(vip.interface().to_owned()),
+            role,
+            is_up: present,
+            has_programs: false,
+            error: error.map(|error| error.to_string()),
+        };
+        let mut entries: Vec<_> = self.list().into_iter().map(entry).collect();
+        let Some(address) = self.address_of_programs() else { return entries };
+        let (ip, role, outcome) = (address.parse().ok(), VipRole::Primary, self.programs.outcome());
+        let (is_up, error) = (outcome == Some(Ok(())), outcome.and_then(Result::err).map(|failure| failure.summary));
+        match entries.iter_mut().find(|entry| entry.ip == ip && entry.role == role) {
+            Some(entry) => {
+                entry.is_up &= is_up;
+                entry.has_programs = true;
+                entry.error = entry.error.take().or(error);
+            }
+            None => entries.push(Entry { address, ip, interface: None, role, is_up, has_programs: true, error }),
+        }
+        entries
+    }
+
+    fn address_of_programs(&self) -> Option<String> {
+        self.config.borrow().programs.as_ref().map(|programs| programs.address.clone())
+    }
+
     /// Whether this host has, and has announced, all of the primary's addresses. True if there are none.
     pub fn has_primary_addresses(self, runner: &Runner) -> watch::Receiver<bool> {
         let (sender, receiver) = watch::channel(self.has_all_of_primary());
@@ -61,29 +104,33 @@ impl VipStatus {
             let mut keeper = self.addresses.borrow().as_ref().map(|addresses| addresses.keeper().status());
             // The list that is read below must not be older than the subscription.
             keeper.iter_mut().for_each(watch::Receiver::mark_unchanged);
+            let mut programs = self.programs.changes();
             let has_all = self.has_all_of_primary();
             sender.send_if_modified(|had_all| std::mem::replace(had_all, has_all) != has_all);
             // The keeper is started together with a change of the configuration.
             tokio::select! {
                 changed = self.config.changed() => if changed.is_err() { return },
+                _ = programs.changed() => {}
                 Some(Ok(())) = OptionFuture::from(keeper.as_mut().map(watch::Receiver::changed)) => {}
             }
         }
     }
 
     fn has_all_of_primary(&self) -> bool {
-        self.list().iter().all(|(role, status)| *role != VipRole::Primary || status.present)
+        self.entries().iter().all(|entry| entry.role != VipRole::Primary || entry.is_up)
     }
 
     /// The field `vip` of `GET /patroni`. `None` if no address is configured.
     pub fn document(&self) -> Option<Value> {
-        let entry = |(role, Status { vip, present, error, .. }): (VipRole, Status)| {
-            let mut entry =
-                json!({"address": vip.to_string(), "interface": vip.interface(), "role": role.text(), "up": present});
-            error.inspect(|error| entry["error"] = error.to_string().into());
+        let entry = |Entry { address, interface, role, is_up, has_programs, error, .. }| {
+            let mut entry = json!({"address": address, "interface": interface, "role": role.text(), "up": is_up});
+            error.inspect(|error| entry["error"] = error.as_str().into());
+            if has_programs {
+                entry["programs"] = true.into();
+            }
             entry
         };
-        let entries: Vec<Value> = self.list().into_iter().map(entry).collect();
+        let entries: Vec<Value> = self.entries().into_iter().map(entry).collect();
         (!entries.is_empty()).then(|| entries.into())
     }
 
@@ -100,15 +147,34 @@ impl VipStatus {
         Arc::new(move || {
             let (status, threads) = (status.clone(), threads.clone());
             async move {
-                let conflicts = join_all(status.owned().into_iter().map(|vip| status.conflict(vip, &threads))).await;
-                status.current_problems().into_iter().chain(conflicts.into_iter().flatten()).collect::<Vec<_>>()
+                let conflicts = join_all(status.owned().into_iter().map(|vip| status.conflict(vip, &threads)));
+                let (conflicts, of_programs) = tokio::join!(conflicts, status.problem_of_programs(&threads));
+                status
+                    .current_problems()
+                    .into_iter()
+                    .chain(of_programs)
+                    .chain(conflicts.into_iter().flatten())
+                    .collect::<Vec<_>>()
             }
             .boxed()
         })
     }
 
+    async fn problem_of_programs(&self, threads: &ThreadLimit) -> Option<Problem> {
+        let config = self.config.borrow().programs.clone()?;
+        let address = config.address.clone();
+        let cause = match self.programs.outcome() {
+            Some(Err(failure)) => failure.to_string(),
+            Some(Ok(())) | None => threads.run(PROBE_TIMEOUT, move || missing_program(&config)).await.ok()??,
+        };
+        Some(Problem::new(Code::VipFailed, format!("address {address}: {cause}"), FAILURE_HINT))
+    }
+
+    /// Without an address that a provider routes, where a reply to ARP says nothing about other hosts.
     fn owned(&self) -> Vec<VirtualIp> {
-        let statuses = self.list().into_iter().map(|(_, status)| status);
+        let routed: Option<IpAddr> = self.address_of_programs().and_then(|address| address.parse().ok());
+        let statuses =
+            self.list().into_iter().map(|(_, status)| status).filter(|status| Some(status.vip.ip()) != routed);
         statuses.filter(|status| status.present && status.error.is_none()).map(|status| status.vip).collect()
     }
 
@@ -138,11 +204,7 @@ impl VipStatus {
 
     fn current_problems(&self) -> Vec<Problem> {
         let failed = |(_, Status { vip, error, .. }): (VipRole, Status)| {
-            Some(Problem::new(
-                Code::VipFailed,
-                format!("virtual IP {vip}: {}", error?),
-                "remove the cause, or correct the vip section and reload; the agent keeps trying",
-            ))
+            Some(Problem::new(Code::VipFailed, format!("virtual IP {vip}: {}", error?), FAILURE_HINT))
         };
         let mut problems: Vec<_> = self.list().into_iter().filter_map(failed).collect();
         for (ip, tracked) in self.tracked.borrow().iter() {
@@ -163,24 +225,25 @@ impl VipStatus {
     }
 
     fn add_metrics(&self, page: &mut Page) {
-        let list = self.list();
+        let list = self.entries();
         if list.is_empty() {
             return;
         }
-        let mut add = |name, kind, help, value: &dyn Fn(&Status) -> u64| {
+        let mut add = |name, kind, help, value: &dyn Fn(&Entry) -> u64| {
             let mut family = page.family(name, kind, help);
-            for (role, status) in &list {
-                let address = status.vip.to_string();
-                let labels = [("address", &*address), ("interface", status.vip.interface()), ("role", role.text())];
+            for status in &list {
+                let interface = status.interface.as_deref().unwrap_or_default();
+                let labels = [("address", &*status.address), ("interface", interface), ("role", status.role.text())];
                 family.sample(&labels, value(status));
             }
         };
-        let of_ledger = |status: &Status, value: fn(&Ledger) -> u64| {
-            let ledger = self.tracked.borrow().get(&status.vip.ip()).map(|tracked| tracked.connections.ledger());
+        let of_ledger = |status: &Entry, value: fn(&Ledger) -> u64| {
+            let ledger =
+                status.ip.and_then(|ip| self.tracked.borrow().get(&ip).map(|tracked| tracked.connections.ledger()));
             ledger.map_or(0, |ledger| value(&ledger.borrow()))
         };
         let help = "Value is 1 if this host has the virtual IP, 0 otherwise.";
-        add("tamada_vip_up", Kind::Gauge, help, &|status| status.present.into());
+        add("tamada_vip_up", Kind::Gauge, help, &|status| status.is_up.into());
         let help = "Value is 1 if this host cannot add, remove or announce the virtual IP, 0 otherwise.";
         add("tamada_vip_error", Kind::Gauge, help, &|status| status.error.is_some().into());
         let help = "Client connections to the virtual IP that this member knows of.";

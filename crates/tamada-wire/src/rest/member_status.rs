@@ -65,6 +65,8 @@ pub struct VipStatus {
     pub ip: String,
     pub is_for_primary: bool,
     pub is_up: bool,
+    /// It is the address of `vip.programs`, and may be a DNS name.
+    pub has_programs: bool,
     pub error: Option<String>,
 }
 
@@ -89,7 +91,13 @@ impl MemberStatus {
         };
         let vip = |entry: &Value| {
             let (ip, error) = (entry["address"].as_str()?.split('/').next()?.to_owned(), text(&entry["error"]));
-            Some(VipStatus { ip, is_for_primary: entry["role"] == "primary", is_up: entry["up"] == true, error })
+            Some(VipStatus {
+                ip,
+                is_for_primary: entry["role"] == "primary",
+                is_up: entry["up"] == true,
+                has_programs: entry["programs"] == true,
+                error,
+            })
         };
         let unapplied = body["pending_configuration"].as_object().into_iter().flatten();
         let (failure, reasons) = (&body["failed_reinitialize"], &body["pending_restart_reason"]);

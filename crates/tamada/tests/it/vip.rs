@@ -5,6 +5,8 @@ mod clients;
 mod fast_failover;
 mod keeper;
 mod owners;
+mod programs;
+mod recipes;
 
 use std::fs;
 use std::process::Command;

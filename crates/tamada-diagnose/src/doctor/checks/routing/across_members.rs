@@ -21,7 +21,7 @@ pub fn compare(input: &Input<'_>, findings: &mut Findings) -> String {
         for ip in addresses.all() {
             let Some(cause) = addresses.not_configured(&member.name, ip) else { continue };
             let message = format!("{name} does not take the virtual IP {ip} as the leader: {cause}");
-            let hint = format!("add it to vip.addresses on {name} and reload, or tag {name} nofailover");
+            let hint = format!("add it to {} on {name} and reload, or tag {name} nofailover", addresses.key(ip));
             findings.add(Status::Warning, Code::VipNotConfigured, message).on(name).hint(hint);
         }
         if !with_pgbouncer.is_empty() && !has_pgbouncer(member) {
@@ -69,7 +69,10 @@ fn locate(input: &Input<'_>, addresses: &PrimaryAddresses, findings: &mut Findin
             let (verb, hint) = match addresses.not_configured(leader, ip) {
                 Some(_) => (
                     "add",
-                    format!("add it to vip.addresses on {leader}; until then, only a vip-manager there can provide it"),
+                    format!(
+                        "add it to {} on {leader}; until then, only a vip-manager there can provide it",
+                        addresses.key(ip)
+                    ),
                 ),
                 None => (
                     "have",
