@@ -202,7 +202,8 @@ async fn show_difference(ctx: &mut Context, before: &Document, after: &Document)
     if ctx.console.is_terminal() {
         return pager::show(ctx, &diff::coloured(&before, &after)).await;
     }
-    ctx.console.print(diff::unified(&before, &after));
+    // It is no message of the JSON object, because even its unchanged lines may have a password.
+    ctx.console.print_table(diff::unified(&before, &after));
     Ok(())
 }
 
