@@ -6,6 +6,7 @@ use hyper::Method;
 use serde_json::{Map, Value, json};
 use tamada_model::{Cluster, Member, MemberName, Role, document};
 
+use super::operation::{PHASE_TIMEOUT, Steps};
 use crate::cli::{Args, CLUSTER, HOST, PORT, PRIMARY_SLOT_NAME, RESTORE_COMMAND};
 use crate::clock;
 use crate::context::{Context, Request};
@@ -117,22 +118,28 @@ async fn configure(ctx: &Context, named: &NamedCluster, leader: &MemberName, pat
     }
 }
 
-/// Prints the progress every second. There is no timeout, because the former primary may have to be rewound.
+/// Prints the progress every second. The former primary may have to be rewound, so only `--strict` ends the wait, and
+/// only when no member makes progress.
 async fn wait(
     ctx: &mut Context,
     before: &NamedCluster,
     former: &MemberName,
     action: Action,
 ) -> Result<NamedCluster, Failure> {
+    let mut steps = Steps::of(None);
+    let stalled =
+        format!("The {} is stored, but has made no progress for {} s", action.noun(), PHASE_TIMEOUT.as_secs());
+    let stalled = Failure::Command(stalled).with_hints([format!("see: {} why {}", ctx.prog, before.scope)]);
     let check = async |ctx: &mut Context, now: NamedCluster| {
         if is_done(&now.cluster, former, action) {
             ctx.console.print(format_args!("{} cluster is successfully {}d", clock::timestamp(), action.verb()));
             return Ok(Poll::Done(now));
         }
         ctx.console.print(format_args!("{} {}", clock::timestamp(), progress(&now.cluster, former, action)));
-        Ok(Poll::Working)
+        let goes_on = !ctx.is_strict() || steps.show_progress(ctx, &now.cluster).await;
+        Ok(if goes_on { Poll::Working } else { Poll::Waiting(stalled.clone()) })
     };
-    Follower::without_limit().every(LINE_INTERVAL).until(ctx, before, check).await
+    Follower::new(PHASE_TIMEOUT).every(LINE_INTERVAL).until(ctx, before, check).await
 }
 
 /// A demotion is complete only when the former leader runs again too.
