@@ -70,7 +70,14 @@ pub async fn remove(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let before = hba::read(ctx, args).await?;
     // An invalid entry can be removed too, and a role can outlast the entry.
     let is_stored = before.config_in_force().get(POOLERS).is_some_and(|poolers| poolers.get(name).is_some());
-    if !is_stored && Reports::take(ctx, &before.cluster).await.of(name).next().is_none() {
+    if !is_stored
+        && let reports = Reports::take(ctx, &before.cluster).await
+        && reports.of(name).next().is_none()
+    {
+        let has_reported = reports.members().any(|member| Some(member) == before.cluster.leader_name());
+        if !has_reported && before.cluster.leader_member().is_none_or(|leader| leader.agent.is_some()) {
+            ctx.fail_if_strict(format!("No leader has confirmed that the role of the pooler {name} is gone"));
+        }
         let hint = format!("`{} pooler list` shows the poolers", ctx.prog);
         return Err(Failure::Already(format!("There is no pooler {name}")).with_hints([hint]));
     }

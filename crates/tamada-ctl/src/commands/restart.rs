@@ -8,6 +8,7 @@ use hyper::Method;
 use serde_json::{Map, Value};
 use tamada_api::client::Response;
 use tamada_model::{Member, MemberName, ScheduledRestart, units};
+use tamada_wire::keys::parse_member;
 
 use crate::cli::{ANY, Args, FORCE, PENDING, PG_VERSION, ROLLING, SCHEDULED, TIMEOUT};
 use crate::clock::{self, When};
@@ -50,7 +51,11 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         return Err(Failure::command("Can't schedule restart in the paused state"));
     }
     if ctx.is_strict() {
-        chosen.retain(|name| !is_scheduled(clusters.member(name), args, &when, &version));
+        for name in std::mem::take(&mut chosen) {
+            if !is_scheduled(ctx, clusters.member(&name), args, &when, &version).await {
+                chosen.push(name);
+            }
+        }
         if chosen.is_empty() {
             return Err(Failure::Already("No member needs another restart".to_owned()));
         }
@@ -59,10 +64,11 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     restart_each(ctx, args, &clusters, &chosen, &body).await
 }
 
-/// Whether the member has this very restart scheduled.
-fn is_scheduled(member: &Member, args: &Args, when: &When, version: &str) -> bool {
-    let (When::At(moment), Some(ScheduledRestart { schedule, conditions, .. })) = (when, &member.scheduled_restart)
-    else {
+/// Whether the member has this very restart scheduled. Its key may still show one that was cancelled.
+async fn is_scheduled(ctx: &Context, member: &Member, args: &Args, when: &When, version: &str) -> bool {
+    let When::At(moment) = when else { return false };
+    let Ok(status) = ctx.call(member, Request::status(FLUSH_TIMEOUT)).await else { return false };
+    let Some(ScheduledRestart { schedule, conditions, .. }) = parse_member(&status.body).scheduled_restart else {
         return false;
     };
     let timeout = args.text(TIMEOUT).and_then(|text| units::integer(text, Some("s")));
@@ -169,7 +175,7 @@ async fn restart_each(
     for (position, name) in chosen.iter().enumerate() {
         ctx.console.group = clusters.of(name).group;
         let member = clusters.member(name);
-        if args.flag(FORCE) && scheduled && member.scheduled_restart.is_some() {
+        if args.flag(FORCE) && scheduled && (member.scheduled_restart.is_some() || ctx.is_strict()) {
             cancel_scheduled_restart(ctx, member, name).await;
         }
         let timeout = request_timeout(args, clusters.of(name));
@@ -220,6 +226,7 @@ async fn cancel_scheduled_restart(ctx: &mut Context, member: &Member, name: &Mem
     let request = Request { method: Method::DELETE, path: "/restart", body: None, timeout: FLUSH_TIMEOUT };
     let result = ctx.call(member, request).await;
     match outcomes.record(&mut ctx.console, name, result) {
+        Some(response) if response.status == 404 && ctx.is_strict() => {}
         Some(response) if response.status != 200 => outcomes.print_failure(&mut ctx.console, name, &response),
         Some(_) | None => {}
     }

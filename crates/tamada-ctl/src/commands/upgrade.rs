@@ -31,7 +31,12 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let named = ctx.read(&scope, None).await?;
     let outcome = act(ctx, args, &named).await;
     if (ctx.is_strict() || ctx.console.report.is_json) && matches!(outcome, Ok(()) | Err(Failure::Already(_))) {
-        let upgrade = ctx.read_again(&named).await?.cluster.upgrade.map(|key| key.value);
+        let cluster = ctx.read_again(&named).await?.cluster;
+        // A repeated command only shows a completed upgrade.
+        if args.flag(TO) && !args.flag(CHECK) && cluster.running_leader().is_none() {
+            ctx.fail_if_strict("The cluster has no running leader");
+        }
+        let upgrade = cluster.upgrade.map(|key| key.value);
         ctx.console.report.set("upgrade", upgrade.as_ref().map(upgrade_object));
         if wants_updates(args) && upgrade.as_ref().is_some_and(has_old_extensions) {
             ctx.fail_if_strict("Not all extensions are updated");

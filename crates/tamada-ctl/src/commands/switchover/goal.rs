@@ -2,7 +2,8 @@
 
 use tamada_model::{Cluster, FailoverRequest, MemberName, Site, State};
 
-use crate::cli::{Args, CANDIDATE, LEADER, SITE};
+use crate::cli::{Args, CANDIDATE, LEADER, SCHEDULED, SITE};
+use crate::clock::When;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::follower::{Follower, Poll};
@@ -18,6 +19,10 @@ pub async fn end_if_reached(ctx: &mut Context, args: &Args, named: &NamedCluster
         |name: &MemberName| cluster.has_member(name) || cluster.absent_members().any(|slot| name.slot_name() == slot);
     if let Some(name) = goal.leader.as_ref().filter(|name| !is_known(name)) {
         return Err(Failure::Command(format!("Cluster {} has no member {name}", named.scope)));
+    }
+    // A stored request may replace the present leader before the given time.
+    if matches!(args.text(SCHEDULED).map(When::parse).transpose()?, Some(When::At(_))) && cluster.failover.is_some() {
+        return Ok(());
     }
     if goal == FailoverRequest::default() || !cluster.leader_name().is_some_and(|name| accepts(&goal, name, cluster)) {
         return Ok(());
