@@ -30,6 +30,7 @@ fn deliberate_differences_from_patronictl() {
         // These mostly wait, as do some of the cases.
         scope.spawn(|| outage::pitr_follows_on(&etcd));
         scope.spawn(|| outage::upgrade_follows_on(&etcd));
+        scope.spawn(|| outage::no_name_is_guessed(&etcd));
         run_all(&etcd, "tamada", recording)
     });
     assert!(failed.is_empty(), "{}", failed.join("\n\n"));

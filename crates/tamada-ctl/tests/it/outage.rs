@@ -1,7 +1,7 @@
-//! `pitr` and `upgrade` follow their operation through an outage of the DCS, in which a member key expires.
+//! Commands during an outage of the DCS. `pitr` and `upgrade` follow their operation, although a member key expires.
 
 use std::net::Ipv4Addr;
-use std::sync::mpsc::{self, RecvTimeoutError, Sender};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -32,6 +32,31 @@ pub fn upgrade_follows_on(etcd: &Etcd) {
     follows_on(etcd, &["upgrade"], key, ["a runs pg_upgrade", "version 17 runs"]);
 }
 
+/// The word could be a cluster's name, so it stays one when the DCS returns.
+pub fn no_name_is_guessed(etcd: &Etcd) {
+    let port = free_port();
+    etcd.put("/service/outage-guess/members/a", MEMBER);
+    let (running, output) = spawn("guess", port, &["restart", "a", "--force"]);
+    let mut text = output.recv_timeout(TIMEOUT).expect("it warns of the outage");
+    let _relay = Relay::start(port, etcd.port);
+    assert_eq!(running.join().expect("the command does not panic"), 1);
+    text.extend(output);
+    assert!(text.contains("Error: a cluster doesn't have any members"), "{text}");
+}
+
+fn spawn(name: &str, port: u16, command: &[&str]) -> (JoinHandle<u8>, Receiver<String>) {
+    // The command must not discover etcd's own address.
+    let config = format!("{{scope: outage-{name}, etcd3: {{host: '127.0.0.1:{port}', use_proxies: true}}}}");
+    let env = Env::new([("PATRONI_CONFIGURATION".to_owned(), config)]);
+    let words: Vec<String> = command.iter().map(|word| (*word).to_owned()).collect();
+    let (sender, output) = mpsc::channel();
+    let running = std::thread::spawn(move || {
+        let console = Console::scripted(Box::new(Output(sender.clone())), Box::new(Output(sender)), &[]);
+        tamada_ctl::run(&words, "tamadactl", env, console)
+    });
+    (running, output)
+}
+
 /// The command's first word is also the name of its key. It prints `before` and `after` the outage.
 fn follows_on(etcd: &Etcd, command: &[&str], mut key: Value, [before, after]: [&str; 2]) {
     let (name, port) = (command[0], free_port());
@@ -42,15 +67,7 @@ fn follows_on(etcd: &Etcd, command: &[&str], mut key: Value, [before, after]: [&
     etcd.put(&path(name), &key.to_string());
     let relay = Relay::start(port, etcd.port);
 
-    // The command must not discover etcd's own address.
-    let config = format!("{{scope: outage-{name}, etcd3: {{host: '127.0.0.1:{port}', use_proxies: true}}}}");
-    let env = Env::new([("PATRONI_CONFIGURATION".to_owned(), config)]);
-    let words: Vec<String> = command.iter().map(|word| (*word).to_owned()).collect();
-    let (sender, output) = mpsc::channel();
-    let running = std::thread::spawn(move || {
-        let console = Console::scripted(Box::new(Output(sender.clone())), Box::new(Output(sender)), &[]);
-        tamada_ctl::run(&words, "tamadactl", env, console)
-    });
+    let (running, output) = spawn(name, port, command);
     let mut unread = String::new();
     let mut expect = |text: &str| {
         while !unread.lines().any(|line| line.contains(text)) || !unread.ends_with('\n') {

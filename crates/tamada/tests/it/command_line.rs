@@ -131,7 +131,7 @@ fn query_and_restart_report_what_happened() {
     }
     check(&["-c", "select count(*) from t"], "count\n0\n");
 
-    let (output, status) = cluster.ctl(0, &["reinit", "test", "b", "--force", "--wait"]);
+    let (output, status) = cluster.ctl(0, &["reinit", "test", "b", "--force", "--strict"]);
     assert!(status == Some(0) && output.contains("Reinitialize is completed on: b"), "{output}");
     check(&["-c", "select count(*) from t", "-m", "b"], "count\n0\n");
 

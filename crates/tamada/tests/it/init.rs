@@ -19,7 +19,7 @@ pub mod pooler;
 mod repeated;
 mod restore;
 mod restored_roles;
-mod scripts;
+pub mod scripts;
 mod sites;
 mod standby_slots;
 mod store;

@@ -182,7 +182,10 @@ fn two_members_go_back_in_time_and_forward_again() {
     let footer = format!("+\n Point-in-time recovery of {} to ", cluster.members[primary].name);
     expect(cluster.ctl(0, &["list"]), 0, &[&footer, ": at target\n"]);
     assert!(!cluster.ctl(0, &["list", "-f", "tsv"]).0.contains("Point-in-time"));
-    expect(pitr(&cluster, &["--resume"], "y\n"), 0, &["is the primary, on timeline 2"]);
+    let resume = ["--resume", "--strict", "-fjson"];
+    expect(pitr(&cluster, &resume, "y\n"), 0, &["is the primary, on timeline 2", r#""changed": true"#]);
+    expect(pitr(&cluster, &resume, ""), 0, &[r#""changed": false"#]);
+    expect(pitr(&cluster, &["--abort", "--force", "--strict"], ""), 1, &["was completed"]);
     assert!(!cluster.ctl(0, &["list"]).0.contains("Point-in-time"));
     assert_eq!(cluster.wait_for_cluster(1), primary);
     insert(&cluster, primary, 5);

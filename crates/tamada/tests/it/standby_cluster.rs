@@ -113,7 +113,11 @@ fn two_clusters_change_places_and_nothing_is_lost() {
 
     let port = south.members[0].postgres.to_string();
     north.sql(0, "insert into t values (2)").expect("the primary is writable");
-    ctl(&north, &["demote-cluster", "--host", "127.0.0.1", "--port", &port, "--force"]);
+    for changed in [true, false] {
+        let output =
+            ctl(&north, &["demote-cluster", "--host", "127.0.0.1", "--port", &port, "--force", "--strict", "-fjson"]);
+        assert!(output.starts_with(&format!(r#"{{"changed": {changed}, "ok": true"#)), "{output}");
+    }
     assert!(north.sql(0, "insert into t values (0)").is_err(), "for a moment, neither takes writes");
     ctl(&south, &["promote-cluster", "--force"]);
     south.sql(0, "insert into t values (3)").expect("the new primary is writable");

@@ -112,8 +112,11 @@ fn nodes_are_added_promoted_and_removed() {
     assert_eq!(cluster.nodes().map(|nodes| nodes.contains(&(newcomer.clone(), "Invited".to_owned()))), Some(true));
     cluster.start_witness(fourth);
     cluster.wait_for_nodes(&[0, 1, 2], &[fourth]);
-    done(&cluster, &["promote", &newcomer]);
-    cluster.wait_for_nodes(&[0, 1, 2, fourth], &[]);
+    for changed in [true, false] {
+        let (output, code) = cluster.store_command(&["promote", &newcomer, "--strict", "-fjson"]);
+        assert!(code == Some(0) && output.contains(&format!(r#""changed": {changed}"#)), "{output}");
+        cluster.wait_for_nodes(&[0, 1, 2, fourth], &[]);
+    }
 
     cluster.kill_witness(0);
     let (output, code) = cluster.ctl_with(&cluster.remote_ctl_config(), &["store", "remove", &dead], "10.9.9.9:1\n");

@@ -7,14 +7,14 @@ use super::hosts::Hosts;
 use super::refused;
 use crate::cluster::wait;
 
-fn changes(hosts: &Hosts, command: &str) -> bool {
+pub fn changes(hosts: &Hosts, command: &str) -> bool {
     let output = hosts.succeeds(0, &format!("{command} --strict --format json"));
     let object: Value = serde_json::from_str(&output).unwrap_or_else(|error| panic!("{command}: {error}: {output}"));
     assert_eq!(object["ok"], true, "{command}: {output}");
     object["changed"].as_bool().unwrap()
 }
 
-fn changes_once(hosts: &Hosts, command: &str) {
+pub fn changes_once(hosts: &Hosts, command: &str) {
     assert_eq!([changes(hosts, command), changes(hosts, command)], [true, false], "{command}");
 }
 
@@ -30,6 +30,8 @@ fn the_second_run_changes_nothing() {
             "echo http://10.0.0.4/first | tamadactl notify webhook -",
             "tamadactl notify webhook http://10.0.0.4/second",
             "tamadactl notify webhook --remove",
+            "tamadactl restart main --force --scheduled 2099-01-01T00:00Z",
+            "tamadactl flush main restart --force",
             "tamadactl store add 10.0.0.4:5010",
             "tamadactl store remove --force 10.0.0.4:5010",
             "tamadactl edit-config --force -p max_files_per_process=900",
@@ -37,6 +39,9 @@ fn the_second_run_changes_nothing() {
         ] {
             changes_once(&hosts, command);
         }
+        assert!(changes(&hosts, "tamadactl notify silence restart-pending --for 1h"));
+        changes_once(&hosts, "tamadactl notify silence restart-pending --remove");
+        assert!(!changes(&hosts, "tamadactl pooler remove app"));
         refused(&hosts, "tamadactl edit-config --force --strict -p work_mem=lots", "lots");
         refused(&hosts, "tamadactl edit-config --force --strict -p work_mme=8MB", "work_mme");
 
@@ -68,14 +73,13 @@ fn the_second_run_of_a_long_command_changes_nothing() {
         assert!(!changes(&hosts, &setup));
         hosts.succeeds(0, "tamadactl resume --strict");
         for command in [
+            "tamadactl backups stanza --new main-2 --force",
             "echo secret | tamadactl password rotate replication --stdin",
             "tamadactl switchover --force --scheduled 2099-01-01T00:00+01:00",
             "tamadactl flush main switchover",
         ] {
             changes_once(&hosts, command);
         }
-        assert!(changes(&hosts, "tamadactl restart main --force --scheduled 2099-01-01T00:00Z"));
-        changes_once(&hosts, "tamadactl flush main restart --force");
         changes_once(&hosts, "tamadactl member remove db2 --force");
     });
 }

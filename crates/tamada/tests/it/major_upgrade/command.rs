@@ -4,6 +4,7 @@ use std::os::unix::fs::MetadataExt;
 
 use crate::cluster::wait;
 use crate::init::hosts::Hosts;
+use crate::init::scripts::{changes, changes_once};
 
 use super::three_members::{NAMES, leader, sql, try_sql, wait_for_phase, wait_for_rows, with_a_past, with_a_past_on};
 
@@ -51,7 +52,9 @@ fn upgrade_finalize_and_fail_over(from: u32) {
         wait_for_rows(&hosts, standby, 18, 1001);
         assert_eq!(hosts.cluster.postmaster(reserve), None);
 
-        hosts.succeeds(primary, "tamadactl upgrade --finalize --force");
+        assert!(!changes(&hosts, "tamadactl upgrade --to 18 --force"));
+        changes_once(&hosts, "tamadactl upgrade --finalize --force");
+        assert!(!changes(&hosts, "tamadactl upgrade --to 18 --force"));
         for (host, before) in files.into_iter().enumerate() {
             wait_for_rows(&hosts, host, 18, 1001);
             wait("the file was not copied, and its old link is gone", || {
