@@ -12,15 +12,16 @@ pub struct HeartbeatFilter {
     rule: Rule,
     /// The `Lock owner: …` line that is held back.
     held: Option<Record>,
-    /// The last heartbeat and its thread. Cleared when that thread logs anything else.
-    last: Option<(i32, String)>,
+    /// The last cycle's thread and lines. Cleared when that thread logs anything else.
+    last: Option<(i32, [Option<String>; 2])>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Rule {
     WriteAll,
     HoldLockOwner,
-    /// Also drops a heartbeat that repeats the previous line.
+    /// Also drops a cycle's lines if they repeat the previous ones. Patroni does that only for heartbeats, but a clone,
+    /// or a member that is stopped on purpose, keeps another status for hours.
     HoldUnchanged,
 }
 
@@ -52,11 +53,15 @@ impl HeartbeatFilter {
             return [self.held.replace(record), None];
         }
         let held = self.held.take_if(|held| held.thread.number == record.thread.number);
-        if record.cycle_line == Some(CycleLine::Heartbeat) {
-            return [None, self.unless_unchanged(record)];
+        let thread = record.thread.number;
+        match record.cycle_line {
+            Some(CycleLine::Heartbeat) => self.unless_unchanged(thread, [None, Some(record)]),
+            Some(CycleLine::Status) => self.unless_unchanged(thread, [held, Some(record)]),
+            Some(CycleLine::LockOwner) | None => {
+                self.last.take_if(|(last, _)| *last == thread);
+                [held, Some(record)]
+            }
         }
-        self.last.take_if(|(thread, _)| *thread == record.thread.number);
-        [held, Some(record)]
     }
 
     /// Releases the line that is held back.
@@ -64,11 +69,11 @@ impl HeartbeatFilter {
         self.held.take()
     }
 
-    fn unless_unchanged(&mut self, record: Record) -> Option<Record> {
-        let this = (record.thread.number, record.message.clone());
+    fn unless_unchanged(&mut self, thread: i32, lines: [Option<Record>; 2]) -> [Option<Record>; 2] {
+        let this = (thread, lines.each_ref().map(|line| line.as_ref().map(|line| line.message.clone())));
         let unchanged = self.last.as_ref() == Some(&this);
         self.last = Some(this);
-        (!unchanged || self.rule != Rule::HoldUnchanged).then_some(record)
+        if unchanged && self.rule == Rule::HoldUnchanged { [None, None] } else { lines }
     }
 }
 
@@ -78,6 +83,8 @@ mod tests {
     use crate::testing::{record_on_thread, record_with};
 
     const OWNER: &str = "Lock owner: a; I am a";
+    const NO_OWNER: &str = "Lock owner: None; I am a";
+    const STOPPED: &str = "PAUSE: postgres is not running";
     const HEARTBEAT: &str = "no action. I am (a), the leader with the lock";
     const PAUSED: &str = "PAUSE: no action. I am (a), the leader with the lock";
 
@@ -88,7 +95,8 @@ mod tests {
         for line in lines {
             let record = line.strip_prefix('@').map_or_else(|| record_with(line), |line| record_on_thread(2, line));
             let cycle_line = match *line {
-                OWNER => Some(CycleLine::LockOwner),
+                OWNER | NO_OWNER => Some(CycleLine::LockOwner),
+                STOPPED => Some(CycleLine::Status),
                 HEARTBEAT | PAUSED => Some(CycleLine::Heartbeat),
                 _ => None,
             };
@@ -125,6 +133,13 @@ mod tests {
         assert_eq!(written(Rule::HoldUnchanged, &lines), [HEARTBEAT, PAUSED, HEARTBEAT]);
         let with_warning = [HEARTBEAT, HEARTBEAT, "Loop time exceeded", HEARTBEAT, "@reload", HEARTBEAT];
         assert_eq!(written(Rule::HoldUnchanged, &with_warning), [HEARTBEAT, "Loop time exceeded", HEARTBEAT, "reload"]);
+    }
+
+    #[test]
+    fn another_status_is_written_again_only_with_a_new_lock_owner_or_after_another_line() {
+        let lines = [OWNER, STOPPED, OWNER, STOPPED, NO_OWNER, STOPPED, NO_OWNER, STOPPED, "Why", NO_OWNER, STOPPED];
+        assert_eq!(written(Rule::HoldUnchanged, &lines), [OWNER, STOPPED, NO_OWNER, STOPPED, "Why", NO_OWNER, STOPPED]);
+        assert_eq!(written(Rule::HoldLockOwner, &lines), lines);
     }
 
     #[test]

@@ -24,11 +24,13 @@ pub struct Record {
     pub cycle_line: Option<CycleLine>,
 }
 
-/// A line of a healthy HA cycle, marked by the event's field `is_lock_owner` or `is_heartbeat`.
+/// A line of an HA cycle, marked by the event's field `is_lock_owner` or `is_heartbeat`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum CycleLine {
     LockOwner,
     Heartbeat,
+    /// Any other status message.
+    Status,
 }
 
 /// The source location of the event.
@@ -114,7 +116,9 @@ impl EventFields {
         match (field.name(), value) {
             ("message", Value::String(text)) => self.message = text,
             ("is_lock_owner", Value::Bool(is)) => self.cycle_line = is.then_some(CycleLine::LockOwner),
-            ("is_heartbeat", Value::Bool(is)) => self.cycle_line = is.then_some(CycleLine::Heartbeat),
+            ("is_heartbeat", Value::Bool(is)) => {
+                self.cycle_line = Some(if is { CycleLine::Heartbeat } else { CycleLine::Status })
+            }
             // This field only marks the level.
             (levels::CRITICAL, _) => {}
             (name, value) => self.fields.push((name, value)),

@@ -64,7 +64,7 @@ pub(super) const LOG: &[Row] = table![
     local("log.mode", Kind::Integer(Range::from(0).to(0o777).typed())).default("0666 & ~umask").env("PATRONI_LOG_MODE"),
     /// Levels by logger name, such as `{patroni.dcs: DEBUG}`.
     local("log.loggers", Kind::Map).default("{}").env("PATRONI_LOG_LOGGERS"),
-    /// At level INFO, omit a `no action` line that repeats the previous line.
+    /// At level INFO, omit a status line, such as `no action`, that repeats the previous line.
     local("log.deduplicate_heartbeat_logs", Kind::Bool).default("false").env("PATRONI_LOG_DEDUPLICATE_HEARTBEAT_LOGS"),
 ];
 

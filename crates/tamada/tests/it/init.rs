@@ -16,6 +16,7 @@ mod hba;
 pub mod hosts;
 mod mixed_repository;
 pub mod pooler;
+mod quiet;
 mod repeated;
 mod restore;
 mod restored_roles;

@@ -29,7 +29,7 @@ pub fn recent() -> Option<String> {
 
 /// Starts db1, db2, a witness and the router of app1, and creates the user `app` and its table. Returns what `install`
 /// has printed on app1.
-fn set_up(hosts: &mut Hosts, postgres: &str, pgbouncer: &str) -> String {
+pub fn set_up(hosts: &mut Hosts, postgres: &str, pgbouncer: &str) -> String {
     hosts.succeeds(0, "tamada init --name main db1=10.0.0.1 db2=10.0.0.2 --witness 10.0.0.3");
     let steps = hosts.succeeds(0, "tamada init client main app1=10.0.0.4 --pooler");
     assert!(steps.contains(ADD), "{steps}");
@@ -238,6 +238,7 @@ fn a_pooler_gets_only_ordinary_users_and_only_while_it_is_registered() {
             wait("doctor warns", || hosts.run(0, "tamadactl doctor | grep pgbouncer-prepared-statements").ok());
         }
         refused(&hosts, "tamadactl pooler add main app2=10.0.0.4", "already registered as app1");
+        super::quiet::the_logs_fall_silent_also_in_a_pause(&hosts);
         only_ordinary_users_on_this_host_log_in(&hosts);
         later_databases_are_served_and_their_dumps_stay_clean(&hosts);
 
