@@ -440,10 +440,11 @@ pub fn rewind_allowed(view: &View<'_>) -> bool {
         || pitr::predated(view).is_some()
 }
 
-/// The full pg_controldata output, which helps to diagnose a crash. It is not logged after a clean shutdown.
+/// The full pg_controldata output, which helps to diagnose a crash. It is not logged after a clean shutdown, or for
+/// data that was just copied or rewound.
 pub fn control_note(present: &DataDirInfo) -> Option<Note> {
     let control: &Control = present.control.as_ref()?;
-    if matches!(control.state, ControlState::ShutDown | ControlState::ShutDownInRecovery) {
+    if present.backup_label || matches!(control.state, ControlState::ShutDown | ControlState::ShutDownInRecovery) {
         return None;
     }
     let lines: Vec<String> = control.lines.iter().map(|(key, value)| format!("  {key}: {value}")).collect();
