@@ -1243,6 +1243,8 @@ components:
       properties:
         progress: {$ref: "#/components/schemas/Progress"}
         step: {type: [string, "null"], description: The long step that is making progress}
+        step_name: {type: string, description: That step without its processes and its time}
+        stalled: {type: [string, "null"], description: What a step without progress waits for}
     Progress:
       type: [object, "null"]
       properties:

@@ -178,13 +178,15 @@ impl Waiting {
     }
 }
 
+/// `the stop is in progress: 3 s so far for archiver (pid 7)`, and once it is stalled,
 /// `the stop has waited 12 s for archiver (pid 7), with no progress for 11 s`
 impl fmt::Display for Waiting {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} has waited {} for {}", self.wait.rule().step, rough_duration(self.elapsed), self.waits_for)?;
+        let (step, what) = (self.wait.rule().step, &self.waits_for);
+        let (elapsed, idle) = (rough_duration(self.elapsed), rough_duration(self.idle));
         match self.is_stalled() {
-            true => write!(f, ", with no progress for {}", rough_duration(self.idle)),
-            false => Ok(()),
+            true => write!(f, "{step} has waited {elapsed} for {what}, with no progress for {idle}"),
+            false => write!(f, "{step} is in progress: {elapsed} so far for {what}"),
         }
     }
 }

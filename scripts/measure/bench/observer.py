@@ -17,7 +17,7 @@ WHY_INTERVAL = 5
 def _shows_progress(text: str) -> bool:
     """A copy has figures. Of any other step, `why` says what it waits for, and warns if that makes no progress."""
     why = json.loads(text)
-    return why["code"] != "step-stalled" and bool(why["progress"] or " has waited " in (why["cause"] or ""))
+    return why["code"] != "step-stalled" and bool(why["progress"] or " is in progress: " in (why["cause"] or ""))
 
 
 class Observer:

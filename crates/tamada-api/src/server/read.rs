@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use hyper::body::{Bytes, Incoming};
 use hyper::{Request, Response, StatusCode};
 use serde_json::Value;
-use tamada_model::{MemberName, Mono, Now, Report, Severity, Wait, Waiting};
+use tamada_model::{Code, MemberName, Mono, Now, Report, Severity, Wait, Waiting};
 use tamada_wire::json;
 use tamada_wire::rest::{self, ClusterMode, StatusView, TimedFlags};
 
@@ -89,7 +89,14 @@ impl<D: AgentHandle> Server<D> {
             }
             Read::Progress => {
                 let mut document = rest::progress_document(self.agent.progress().as_ref());
-                document["step"] = advancing_step(&report).map(ToString::to_string).into();
+                let step = advancing_step(&report);
+                document["step"] = step.map(ToString::to_string).into();
+                if let Some(step) = step {
+                    document["step_name"] = step.wait.rule().step.into();
+                }
+                if report.diagnosis.code == Code::StepStalled {
+                    document["stalled"] = report.diagnosis.cause.clone().into();
+                }
                 ApiResponse::json(StatusCode::OK, &document)
             }
             Read::Cluster => cluster(&report, &view),

@@ -7,9 +7,9 @@ use hyper::Method;
 use serde_json::Value;
 use tamada_api::client::{CallError, Response};
 use tamada_diagnose::way_back::race_settings;
-use tamada_model::{Cluster, DataState, Member, MemberName, Role, shell_word};
+use tamada_model::{Cluster, DataState, Member, MemberName, Role, rough_duration, shell_word};
 use tamada_net::Detail;
-use tamada_net::clock::Deadline;
+use tamada_net::clock::{Deadline, Stopwatch};
 use tamada_wire::events::one_line;
 use tamada_wire::rest::parse_progress;
 
@@ -26,6 +26,9 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(180);
 /// How long a command waits while no member makes progress. The agents carry on regardless.
 pub const PHASE_TIMEOUT: Duration = Duration::from_secs(300);
 pub const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+/// A step without figures is first mentioned when its phase has lasted this long, and then at the longer interval.
+const FIRST_MENTION: Duration = Duration::from_secs(10);
+const MENTION_INTERVAL: Duration = Duration::from_secs(30);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The route that changes the operation's key, and responds with its new value.
@@ -98,12 +101,18 @@ pub struct Steps {
     /// The members whose step makes progress, and how many of each member's steps have ended or stalled in this phase.
     busy: BTreeSet<MemberName>,
     ended: BTreeMap<MemberName, u32>,
+    in_phase: Stopwatch,
+    /// When each member's step was last mentioned, as a time in the phase.
+    mentioned: BTreeMap<MemberName, Duration>,
+    /// The members whose stall has been shown.
+    stalled: BTreeSet<MemberName>,
 }
 
 impl Steps {
     pub fn of(member: Option<MemberName>) -> Self {
         let next_progress = Deadline::after(PROGRESS_INTERVAL);
-        Self { next_progress, member, phase: LastLine::default(), busy: BTreeSet::new(), ended: BTreeMap::new() }
+        let (phase, busy, ended, mentioned, stalled) = Default::default();
+        Self { next_progress, member, phase, busy, ended, in_phase: Stopwatch::start(), mentioned, stalled }
     }
 
     /// Prints the operation's phase if it is new, and returns whether it is.
@@ -111,6 +120,8 @@ impl Steps {
         let is_new = self.phase.show(ctx, line);
         if is_new {
             self.ended.clear();
+            self.mentioned.clear();
+            self.in_phase = Stopwatch::start();
         }
         is_new
     }
@@ -123,7 +134,7 @@ impl Steps {
         let mut extends = false;
         for (name, member) in cluster.members.iter() {
             if let Some(step) = self.read_step(name, get(ctx, member, "/tamada/progress")).await {
-                print(ctx, &format!("  {name}: {}", one_line(&step.text)));
+                step.text.iter().for_each(|text| print(ctx, &format!("  {name}: {}", one_line(text))));
                 extends |= step.extends_wait;
             }
         }
@@ -131,26 +142,43 @@ impl Steps {
         extends
     }
 
-    /// The member's step that makes progress.
+    /// `None` for a member that does not count, or does not respond.
     async fn read_step(&mut self, name: &MemberName, request: impl Future<Output = Option<Value>>) -> Option<Step> {
         if self.member.as_ref().is_some_and(|member| member != name) {
             return None;
         }
         let document = request.await?;
-        let Some(step) = document["step"].as_str() else {
+        let text = self.line(name, &document, self.in_phase.time());
+        if !document["step"].is_string() {
             *self.ended.entry(name.clone()).or_default() += u32::from(self.busy.remove(name));
-            return None;
-        };
+            return Some(Step { text, extends_wait: false });
+        }
         self.busy.insert(name.clone());
-        Some(Step {
-            text: parse_progress(&document).map_or_else(|| step.to_owned(), |progress| progress.to_string()),
-            extends_wait: self.ended.get(name).is_none_or(|ended| *ended < MAX_STEPS),
-        })
+        Some(Step { text, extends_wait: self.ended.get(name).is_none_or(|ended| *ended < MAX_STEPS) })
+    }
+
+    /// What to print at this time of the phase. Processes are named only when they make no progress.
+    fn line(&mut self, name: &MemberName, document: &Value, time: Duration) -> Option<String> {
+        if let Some(cause) = document["stalled"].as_str() {
+            self.mentioned.remove(name);
+            return self.stalled.insert(name.clone()).then(|| format!("warning: {cause}"));
+        }
+        self.stalled.remove(name);
+        let step = document["step"].as_str()?;
+        if let Some(progress) = parse_progress(document) {
+            return Some(progress.to_string());
+        }
+        if time < self.mentioned.get(name).map_or(FIRST_MENTION, |last| *last + MENTION_INTERVAL) {
+            return None;
+        }
+        self.mentioned.insert(name.clone(), time);
+        let in_progress = |what: &str| format!("{what} is in progress, {} so far", rough_duration(time));
+        Some(document["step_name"].as_str().map_or_else(|| step.to_owned(), in_progress))
     }
 }
 
 struct Step {
-    text: String,
+    text: Option<String>,
     extends_wait: bool,
 }
 
@@ -266,6 +294,23 @@ mod tests {
             assert!((0..10).all(|_| !extends(&mut steps, "a", None)));
         }
         assert!(extends(&mut steps, "b", Some("the clone")));
+    }
+
+    #[test]
+    fn progress_is_mentioned_seldom_and_a_stall_at_once() {
+        let (mut steps, stall) = (Steps::of(None), json!({"stalled": "no progress"}));
+        let work = json!({"step": "details", "step_name": "the upgrade"});
+        for (second, document, expected) in [
+            (5, &work, None),
+            (10, &work, Some("the upgrade is in progress, 10 s so far")),
+            (35, &work, None),
+            (40, &json!({"step": "of an older agent"}), Some("of an older agent")),
+            (45, &stall, Some("warning: no progress")),
+            (50, &stall, None),
+            (55, &work, Some("the upgrade is in progress, 55 s so far")),
+        ] {
+            assert_eq!(steps.line(&"a".into(), document, Duration::from_secs(second)).as_deref(), expected);
+        }
     }
 
     #[test]

@@ -78,7 +78,7 @@ async fn a_stop_ends_a_consumer_and_a_half_open_connection_and_the_standby_gets_
     let ((end, seen), _half_open) = tokio::join!(run_watched(&a, Job::Stop(fast_stop())), connects_late);
     let JobEnd::Stopped(Some(position)) = end else { panic!("{end:?}\n{seen}") };
     assert!(seen.contains("for walsender postgres"), "{seen}");
-    assert_eq!(seen.contains("Handshakes: the stop has waited"), awaits_handshakes, "{seen}");
+    assert_eq!(seen.contains("Handshakes: the stop is in progress"), awaits_handshakes, "{seen}");
     let has_it = |live: &Live| live.wal_position() > position.checkpoint;
     b.until("it has the shutdown checkpoint", |facts| facts.probe.live().is_some_and(has_it)).await;
 }

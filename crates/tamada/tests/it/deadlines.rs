@@ -42,7 +42,7 @@ fn the_command_follows_a_switchover_for_as_long_as_the_stop_makes_progress() {
     cluster.start(1);
     cluster.wait_for_cluster(1);
     let (output, _) = cluster.ctl(0, &["switchover", "--candidate", "b", "--force"]);
-    assert!(output.contains("  a: the stop has waited "), "{output}");
+    assert!(output.contains("  a: the stop is in progress, "), "{output}");
     assert!(output.contains("Successfully switched over to \"b\""), "{output}");
 }
 
