@@ -13,6 +13,8 @@ use crate::selection::join_names;
 
 /// The stop, the linking and the start, which come on top of `pg_upgrade`.
 const OTHER_STEPS: Duration = Duration::from_secs(3);
+/// The rehearsal has no data to link, no WAL to flush and no clients. On busy hosts, pauses were up to 1.8 times as long.
+const UNDER_LOAD: u32 = 2;
 const SETTINGS_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub fn describe(named: &NamedCluster, upgrade: &Upgrade) -> String {
@@ -48,14 +50,19 @@ pub async fn max_pause(ctx: &Context, named: &NamedCluster) -> Option<Duration> 
 /// `pg_upgrade` is the time that the leader's check expects for that program.
 pub fn estimate(pg_upgrade: Duration, max_pause: Option<Duration>) -> String {
     let pause = pg_upgrade.saturating_add(OTHER_STEPS);
-    let warning = max_pause.filter(|limit| pause > *limit).map(|limit| {
+    let under_load = pause.saturating_mul(UNDER_LOAD);
+    let warning = max_pause.filter(|limit| under_load > *limit).map(|limit| {
         format!(
             "\n  Warning: PgBouncer holds clients for only {}, and their transactions then fail; raise \
              pgbouncer.max_pause, and PgBouncer's query_wait_timeout above it",
             rough_duration(limit)
         )
     });
-    format!("  Estimated pause of writes: {}{}", rough_duration(pause), warning.unwrap_or_default())
+    let [pause, under_load] = [pause, under_load].map(rough_duration);
+    format!(
+        "  Estimated pause of writes: {pause} on idle hosts; allow {under_load} or more under load{}",
+        warning.unwrap_or_default()
+    )
 }
 
 #[cfg(test)]
@@ -65,8 +72,14 @@ mod tests {
     #[test]
     fn the_whole_pause_is_compared_with_max_pause() {
         let text = |seconds, limit: Option<u64>| estimate(Duration::from_secs(seconds), limit.map(Duration::from_secs));
-        assert_eq!(text(27, Some(30)), "  Estimated pause of writes: 30 s");
-        assert!(text(28, Some(30)).contains("PgBouncer holds clients for only 30 s"));
-        assert_eq!(text(600, None), "  Estimated pause of writes: 10 min");
+        assert_eq!(
+            text(12, Some(30)),
+            "  Estimated pause of writes: 15 s on idle hosts; allow 30 s or more under load"
+        );
+        assert!(text(13, Some(30)).contains("PgBouncer holds clients for only 30 s"));
+        assert_eq!(
+            text(600, None),
+            "  Estimated pause of writes: 10 min on idle hosts; allow 20 min or more under load"
+        );
     }
 }
