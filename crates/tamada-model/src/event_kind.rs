@@ -106,7 +106,9 @@ kinds! {
          or an upgrade"),
     DatabasesLost "databases-lost" (Critical until DatabasesBack, "[by a witness](#from-a-witness), after 15 to 20 s"),
     DatabasesBack "databases-back" (Info),
-    MemberLost "member-lost" (Warning until MemberBack, "10 s after its member key has expired"),
+    MemberLost "member-lost" (Warning until MemberBack,
+        "10 s after its member key has expired; it ends when the member streams or leads again, or 2 min after its \
+         agent has returned, with a text that says so"),
     MemberBack "member-back" (Info),
     MemberRemoved "member-removed" (Info, "after `tamadactl member remove`; it ends that member's conditions"),
     FailoverImpossible "failover-impossible" (Warning until FailoverPossible,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tamada_diagnose::backups::{Problem, failure};
 use tamada_diagnose::doctor::Redundancy;
 use tamada_diagnose::upgrade::interrupting;
-use tamada_model::{Cluster, Member, State};
+use tamada_model::{Cluster, Member, MemberName, State};
 use tamada_wire::backup_tasks::{BackupTasks, Task};
 use tamada_wire::events::{Event, Kind};
 
@@ -19,6 +19,8 @@ const DEGRADED: Duration = Duration::from_secs(30);
 const LEADER_BUSY: Duration = Duration::from_secs(60);
 /// For a pause, a major upgrade, or a replica that restarts or is cloned. Also for the end of what recurs.
 pub(super) const MAINTENANCE: Duration = Duration::from_secs(600);
+/// For the crash recovery and the rewind of a member that has returned.
+const REJOINING: Duration = Duration::from_secs(120);
 const ENDED: Duration = Duration::from_secs(2);
 /// With twice `loop_wait`, it covers the time in which checks that start over find a stall again.
 const STALL_ENDED: Duration = Duration::from_secs(20);
@@ -112,7 +114,7 @@ pub(super) fn of_cluster(
     }
     for (name, member) in &cluster.members {
         let subject = Some(name.as_str());
-        found.is_over(Kind::MemberLost, subject, format_args!("{name} is back"));
+        returned(&mut found, cluster, name, member);
         match &member.stalled {
             Some(cause) if cluster.leader_name() == Some(name) => {
                 let text = format_args!("the leader {name} is stalled, which affects its clients: {cause}");
@@ -145,10 +147,23 @@ pub(super) fn of_cluster(
 }
 
 /// When `name` replaced another leader. Its promotions after crashes of its own do not count.
-fn promoted_at(cluster: &Cluster, name: &tamada_model::MemberName) -> Option<tamada_model::Wall> {
+fn promoted_at(cluster: &Cluster, name: &MemberName) -> Option<tamada_model::Wall> {
     let history = &cluster.history.as_ref()?.value;
     let entry = history.iter().rev().take_while(|entry| entry.new_leader.as_ref() == Some(name)).last()?;
     tamada_wire::time::instant(entry.at.as_deref()?)
+}
+
+/// An operator takes `member-back` for the end of the trouble, so it waits until the member works, or says otherwise.
+fn returned(found: &mut Findings<'_>, cluster: &Cluster, name: &MemberName, member: &Member) {
+    let (kind, subject) = (Kind::MemberLost, Some(name.as_str()));
+    let needs_no_stream = cluster.leader_name() == Some(name) || member.tags.nostream();
+    if member.is_running() && (member.is_streaming() || needs_no_stream) {
+        return found.is_over(kind, subject, format_args!("{name} is back"));
+    }
+    let delay = if cluster.stays_stopped(name) { ENDED } else { REJOINING };
+    let verb = if member.is_running() { "stream" } else { "run" };
+    let text = format_args!("the agent of {name} is back, but its PostgreSQL does not {verb} yet; see tamadactl why");
+    found.is_over_after(kind, subject, delay, text);
 }
 
 fn backups(found: &mut Findings<'_>, cluster: &Cluster) {

@@ -67,6 +67,7 @@ fn cluster(leader: &str, members: &str, more: &[(&str, Value)]) -> Cluster {
         let member = tamada_model::Member {
             state: Some(state.into()),
             role: tamada_model::Role::parse(if name == leader { "primary" } else { "replica" }),
+            replication_state: (state == "running" && name != leader).then(|| "streaming".into()),
             stalled: (state == "stalled").then(|| "its disk hangs".into()),
             agent: Some(AgentId { instance: 1, process: 1 }),
             ..Default::default()
@@ -96,6 +97,18 @@ fn a_failover_has_its_cause_duration_and_loss() {
     assert_eq!(b.sees(100, promoted("b", potential)), "");
     let rewound = promoted("a b", "r; lost 3 transactions, 2 bytes of WAL from 0/7 to 0/9");
     assert_eq!(b.sees(100, rewound), "failover-loss member-back");
+}
+
+#[test]
+fn a_member_is_back_when_it_streams_or_the_event_says_that_it_does_not() {
+    let unfinished = "the agent of b is back, but its PostgreSQL does not run yet; see tamadactl why";
+    for (seconds, members, text) in [(3, "a b", "b is back"), (80, "a b:starting", unfinished)] {
+        let mut b = Watcher::new();
+        assert_eq!(b.sees(20, cluster("a", "a", &[])), "member-lost");
+        assert_eq!(b.sees(45, cluster("a", "a b:starting", &[])), "");
+        assert_eq!(b.sees(seconds, cluster("a", members, &[])), "member-back");
+        assert_eq!(b.last_text(), text);
+    }
 }
 
 #[test]
