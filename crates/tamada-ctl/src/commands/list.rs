@@ -43,6 +43,9 @@ async fn show_clusters(ctx: &mut Context, args: &Args, format: Format, columns: 
             members::show_groups(ctx, args, &in_site(args, &groups)?, format, columns);
             for named in &groups {
                 show_notes(ctx, named, format).await;
+                if format.is_table() && matches!(columns, Columns::All) {
+                    super::version::show_servers(ctx, &named.cluster).await;
+                }
             }
             if ctx.is_strict() {
                 ctx.console.report.verdict(&Ok(()))?;
