@@ -1,12 +1,9 @@
 //! The promotions in the `history` key, each with what it lost.
 
 use serde_json::{Value, json};
-use tamada_diagnose::promotion::recovery;
+use tamada_diagnose::promotion::{Change, recovery, time_of};
 use tamada_model::{Cluster, HistoryEntry, Loss, Recovered, RecoveryKind, Wall};
-use tamada_wire::events::{Event, Kind};
-use tamada_wire::time;
-
-use crate::incident::{change_of, data_loss};
+use tamada_wire::events::Event;
 
 /// The key is unbounded by default, and the overview is sent every second.
 const MAX_ENTRIES: usize = 50;
@@ -18,15 +15,14 @@ pub fn promotions(keys: &Cluster, events: &[Event], leader_timeline: Option<u64>
     let promotion = |entry: &HistoryEntry| {
         let from = u64::from(entry.timeline);
         let to = next.replace(from).filter(|to| *to > from).unwrap_or(from + 1);
-        let (kind, loss) = match (change_of(entry, events), &entry.loss) {
+        let change = Change::of_entry(entry, events).filter(|_| recovery(entry).is_none());
+        let (kind, loss) = match &change {
             _ if let Some(recovery) = recovery(entry) => match recovery.kind {
                 RecoveryKind::PointInTime => ("recovery", json!("discarded")),
                 RecoveryKind::Bootstrap => ("restore", json!("unrestored")),
             },
-            (Some((event, change)), _) if event.kind == Kind::Switchover => ("switchover", json!(change.loss)),
-            (Some((_, change)), _) => ("failover", json!(change.loss)),
-            (None, Some(loss)) => ("failover", json!(data_loss(loss))),
-            (None, None) => ("promotion", json!("unrecorded")),
+            Some(change) => (change.kind(), json!(change.loss.of_acknowledged())),
+            None => ("promotion", json!("unrecorded")),
         };
         let (reason, recovered) = Recovered::split(&entry.reason);
         json!({
@@ -34,11 +30,12 @@ pub fn promotions(keys: &Cluster, events: &[Event], leader_timeline: Option<u64>
             "from": from,
             "to": to,
             "lsn": entry.lsn.to_string(),
-            "at": entry.at.as_deref().and_then(time::instant).map(millis),
+            "at": time_of(entry).map(millis),
             "leader": entry.new_leader.as_ref().map(|name| name.as_str()),
             "reason": reason,
             "last_commit": recovered.and_then(|recovered| recovered.last_commit),
             "loss": loss,
+            "loss_text": change.map(|change| change.loss.text()),
             "loss_detail": entry.loss.as_ref().map(Loss::to_string),
         })
     };

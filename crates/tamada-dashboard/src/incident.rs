@@ -1,16 +1,12 @@
-//! The recent failover or recovery that the headline names.
-//!
-//! The events know whether lost WAL held acknowledged commits. `/history` has the failovers that no event covers, such as
-//! those of an older release.
+//! The recent failover or recovery that is shown with the headline.
 
 use std::time::Duration;
 
 use serde::Serialize;
 use tamada_diagnose::doctor::elapsed;
-use tamada_diagnose::promotion;
-use tamada_model::{HistoryEntry, Loss, RecoveryKind, Wall, rough_duration};
-use tamada_wire::events::{DataLoss, Event, Kind, LeaderChange};
-use tamada_wire::time;
+use tamada_diagnose::promotion::{self, Change, Lost, time_of};
+use tamada_model::{HistoryEntry, RecoveryKind, Wall, rough_duration};
+use tamada_wire::events::Kind;
 
 use crate::history::millis;
 use crate::overview::{Facts, Overview};
@@ -20,7 +16,6 @@ const RECENT: Duration = Duration::from_secs(24 * 3600);
 
 #[derive(Debug, Serialize)]
 pub struct Incident {
-    /// The first sentence of the headline.
     pub summary: String,
     at: i64,
     detail: String,
@@ -30,10 +25,7 @@ pub struct Incident {
 
 struct Failover<'a> {
     at: Wall,
-    from: Option<&'a str>,
-    loss: DataLoss,
-    /// Commits that no standby had confirmed are gone. A client that cancelled its wait may have seen one.
-    has_discarded: bool,
+    change: Change<'a>,
     detail: String,
 }
 
@@ -43,7 +35,7 @@ pub fn recent(overview: &Overview<'_>) -> Option<Incident> {
     let recovery = entries(facts).rev().find_map(|entry| Some((entry, promotion::recovery(entry)?)));
     let recovery = recovery.and_then(|(entry, recovery)| Some((time_of(entry)?, recovery)));
     let is_down_since = |failover: &Failover<'_>| {
-        let mut lost = facts.keys.lost_members().filter(|(name, _)| Some(name.as_str()) == failover.from);
+        let mut lost = facts.keys.lost_members().filter(|(name, _)| Some(name.as_str()) == failover.change.from);
         lost.any(|(_, entry)| entry.lost_since.is_some_and(|since| elapsed(failover.at, since) < RECENT))
     };
     let mut failovers = failovers(facts);
@@ -62,85 +54,42 @@ pub fn recent(overview: &Overview<'_>) -> Option<Incident> {
         });
     };
     // A harmless failover must not hide the loss of the one before it.
-    let has = |loss| failovers.iter().any(|failover| failover.loss == loss);
-    let (is_lost, is_possible) = (has(DataLoss::Lost), has(DataLoss::Possible));
-    let loss = match (is_lost, is_possible) {
-        (true, _) => "commits were lost",
-        (false, true) => "commits may be lost",
-        (false, false) if failovers.iter().any(|failover| failover.has_discarded) => {
-            "no acknowledged commit lost, unless its wait for a standby was cancelled"
-        }
-        (false, false) => "no acknowledged commit lost",
-    };
+    let loss = failovers.iter().map(|failover| failover.change.loss).max()?;
     let what = match failovers.len() {
         1 => "Failover".to_owned(),
         count => format!("{count} failovers, the last"),
     };
     Some(Incident {
-        summary: format!("{what} {} ago, {loss}", ago(last.at)),
+        summary: format!("{what} to {}, {} ago, {}", last.change.to, ago(last.at), loss.text()),
         at: millis(last.at),
         detail: last.detail.clone(),
-        may_have_lost_commits: is_lost || is_possible,
+        may_have_lost_commits: loss >= Lost::Possibly,
     })
 }
 
 fn failovers<'a>(facts: &Facts<'a>) -> Vec<Failover<'a>> {
-    let of_events =
-        changes(facts.events).filter(|(event, _)| event.kind != Kind::FailoverLoss).filter_map(|(event, change)| {
-            let settles = |(later, known): &(&Event, &LeaderChange)| {
-                later.kind == Kind::FailoverLoss && (known.timeline, &known.lsn) == (change.timeline, &change.lsn)
-            };
-            let (last, known) = changes(facts.events).rfind(settles).unwrap_or((event, change));
-            // A switchover for which `/history` has a loss was a failover.
-            let counts = event.kind == Kind::Failover || known.loss != DataLoss::None && known.lost_bytes.is_some();
-            counts.then(|| Failover {
-                at: event.at,
-                from: Some(&change.from),
-                loss: known.loss,
-                has_discarded: last.kind == Kind::FailoverLoss && change.loss == DataLoss::None,
-                detail: last.text.clone(),
-            })
-        });
-    let uncovered =
-        entries(facts).filter(|entry| promotion::recovery(entry).is_none() && change_of(entry, facts.events).is_none());
-    let of_history = uncovered.filter_map(|entry| {
-        let (loss, leader) = (entry.loss.as_ref()?, entry.new_leader.as_ref()?);
-        let detail = format!("{leader} was promoted, and the cluster {loss}");
-        Some(Failover { at: time_of(entry)?, from: None, loss: data_loss(loss), has_discarded: false, detail })
+    let events = facts.events;
+    let of_events = events.iter().filter(|event| event.kind != Kind::FailoverLoss).filter_map(|event| {
+        let change = Change::of_event(event, events).filter(|change| change.is_failover)?;
+        Some(Failover { at: event.at, detail: change.event?.text.clone(), change })
+    });
+    let of_history = entries(facts).filter(|entry| promotion::recovery(entry).is_none()).filter_map(|entry| {
+        let change = Change::of_entry(entry, events).filter(|change| change.event.is_none())?;
+        let detail = format!("{} was promoted, and the cluster {}", change.to, entry.loss.as_ref()?);
+        Some(Failover { at: change.at?, detail, change })
     });
     of_events.chain(of_history).collect()
-}
-
-/// The latest event about this promotion.
-pub fn change_of<'a>(entry: &HistoryEntry, events: &'a [Event]) -> Option<(&'a Event, &'a LeaderChange)> {
-    let place = (Some(entry.timeline), &Some(entry.lsn.to_string()));
-    changes(events).rfind(|(_, change)| (change.timeline, &change.lsn) == place)
-}
-
-pub fn data_loss(loss: &Loss) -> DataLoss {
-    match loss {
-        Loss::Potential(_) => DataLoss::Possible,
-        Loss::Nothing => DataLoss::None,
-        Loss::Discarded(_) => DataLoss::Lost,
-    }
-}
-
-fn changes(events: &[Event]) -> impl DoubleEndedIterator<Item = (&Event, &LeaderChange)> {
-    events.iter().filter_map(|event| Some((event, event.change.as_ref()?)))
 }
 
 fn entries<'a>(facts: &Facts<'a>) -> impl DoubleEndedIterator<Item = &'a HistoryEntry> {
     facts.keys.history.iter().flat_map(|key| &key.value)
 }
 
-fn time_of(entry: &HistoryEntry) -> Option<Wall> {
-    time::instant(entry.at.as_deref()?)
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::json;
     use tamada_model::{Cluster, KeyVersion, Versioned};
+    use tamada_wire::events::Event;
     use tamada_wire::keys::parse_history;
 
     use super::*;
@@ -168,18 +117,18 @@ mod tests {
         let possible = "r; may have lost what a wrote after 0/1";
         assert_eq!(summary(&["r"], &[("switchover", 1, "none")], 5), "");
         let failed = [("switchover", 1, "possible"), ("failover-loss", 1, "lost")];
-        assert_eq!(summary(&["r"], &failed, 5), "Failover 4 h ago, commits were lost");
-        assert_eq!(summary(&[possible], &[], 5), "Failover 4 h ago, commits may be lost");
+        assert_eq!(summary(&["r"], &failed, 5), "Failover to b, 4 h ago, commits were lost");
+        assert_eq!(summary(&[possible], &[], 5), "Failover to b, 4 h ago, commits may be lost");
         assert_eq!(summary(&[possible], &[], 26), "");
         assert_eq!(
             summary(&[possible, "r"], &[("failover", 1, "none")], 5),
-            "Failover 4 h ago, no acknowledged commit lost"
+            "Failover to b, 4 h ago, no acknowledged commit lost"
         );
         let settled = |first| summary(&["r"], &[("failover", 1, first), ("failover-loss", 1, "none")], 5);
         assert!(settled("none").ends_with("unless its wait for a standby was cancelled"));
         assert!(settled("possible").ends_with("no acknowledged commit lost"));
         let events = [("failover", 1, "possible"), ("failover-loss", 1, "lost"), ("failover", 2, "none")];
-        assert_eq!(summary(&[possible, "r"], &events, 5), "2 failovers, the last 3 h ago, commits were lost");
+        assert_eq!(summary(&[possible, "r"], &events, 5), "2 failovers, the last to b, 3 h ago, commits were lost");
         let recovered = summary(&[possible, "r", "after LSN 0/1"], &events, 5);
         assert_eq!(recovered, "Point-in-time recovery 2 h ago, later commits discarded");
     }

@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 use tamada_diagnose::promotion;
+use tamada_wire::events::one_line;
 use tamada_wire::rest::history_document;
 
 use crate::cli::{Args, CLUSTER};
@@ -25,9 +26,12 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let sheet = Sheet { title: None, columns: COLUMNS.to_vec(), rows, empty: EmptyCells::Kept };
     let format = Format::from_args(args);
     sheet.print(&mut ctx.console, format);
-    if format.is_table() && ctx.console.is_terminal() {
+    if format.is_table() && ctx.console.is_terminal() && !entries.is_empty() {
+        ctx.console.flush();
+        // The entries alone still tell something while no member responds.
+        let events = super::events::read(ctx, args).await.unwrap_or_default();
         for entry in &entries[entries.len().saturating_sub(DESCRIBED)..] {
-            ctx.console.print(format_args!(" {}", promotion::describe(entry)));
+            ctx.console.print(format_args!(" {}", one_line(&promotion::describe(entry, events.all()))));
         }
     }
     Ok(())
