@@ -1,13 +1,13 @@
 //! The small cards: how clients reach the cluster, and its backups.
 //!
-//! Virtual IPs come from the members' statuses of this second. The other rows come from the last run of `doctor`.
+//! Virtual IPs and running backups are of this second. The other rows come from the last run of `doctor`.
 
 use std::collections::BTreeMap;
 
 use serde::Serialize;
 use tamada_config::RouterConfig;
-use tamada_diagnose::backups::last_restored;
-use tamada_diagnose::doctor::{Code, MemberFacts, Observed, Outcome, Repository, Status};
+use tamada_diagnose::backups::{last_restored, running};
+use tamada_diagnose::doctor::{Code, MemberFacts, Observed, Outcome, Repository, Status, elapsed};
 use tamada_model::rough_duration;
 use tamada_wire::backup_tasks::{BackupTasks, Task};
 use tamada_wire::rest::MemberStatus;
@@ -77,20 +77,41 @@ pub fn routers(observed: &Observed, own_name: &str, own: Option<&RouterConfig>) 
     if rows.is_empty() { vec![row("Router", Level::Unknown, "no member runs one")] } else { rows }
 }
 
-/// `results` are those of `doctor`, the worst first.
-pub fn backups(observed: &Observed, results: &[Outcome]) -> Vec<Row> {
-    let members = members(observed);
-    let finding = |label, check: &str| {
-        let worst = results.iter().find(|result| result.check == check)?;
-        let levels = [(Status::Critical, Level::Critical), (Status::Warning, Level::Warning)];
-        let (_, level) = levels.into_iter().find(|(status, _)| worst.status == *status)?;
-        Some(row(label, level, &worst.message))
+/// `None` until `doctor` has run.
+pub fn backups(overview: &Overview<'_>) -> Option<Vec<Row>> {
+    let (facts, checkup) = (&overview.facts, overview.facts.checkup.as_ref()?);
+    let unknown = match overview.leader() {
+        Some(_) if checkup.is_outdated || checkup.is_repeated => "being checked".to_owned(),
+        Some(leader) => format!("{leader} did not report it at the last check"),
+        None => "not checked without a leader".to_owned(),
     };
+    let archiving = checkup.archiving.clone().unwrap_or_else(|| row("Archiving", Level::Unknown, unknown));
+    let tasks = BackupTasks::of(facts.keys);
+    let in_progress = Task::ALL.into_iter().filter(|_| facts.dcs_error.is_none()).filter_map(|task| {
+        // A claim stays in the key if no agent is left to release it.
+        let claim = tasks[task].running.as_ref()?;
+        facts.keys.member(&claim.member.as_str().into())?;
+        let time = rough_duration(elapsed(claim.started_at, facts.at));
+        Some(row("Running", Level::Info, format!("{}, {time} so far", running(&tasks, task)?)))
+    });
+    Some(checkup.backups.iter().cloned().chain([archiving]).chain(in_progress).collect())
+}
+
+/// `results` are those of `doctor`, the worst first.
+fn finding(results: &[Outcome], label: &'static str, check: &str) -> Option<Row> {
+    let worst = results.iter().find(|result| result.check == check)?;
+    let levels = [(Status::Critical, Level::Critical), (Status::Warning, Level::Warning)];
+    let (_, level) = levels.into_iter().find(|(status, _)| worst.status == *status)?;
+    Some(row(label, level, &worst.message))
+}
+
+pub fn repository(observed: &Observed, results: &[Outcome]) -> Vec<Row> {
+    let members = members(observed);
     let repository = members.iter().find_map(|member| match &member.repository {
         Ok(Repository::Read { stanza, last_backup_age, .. }) => Some((stanza, *last_backup_age)),
         Ok(Repository::NotConfigured | Repository::Unreadable(_)) | Err(_) => None,
     });
-    let problem = finding("Repository", "backups");
+    let problem = finding(results, "Repository", "backups");
     let lacks_section = members.iter().any(|member| matches!(member.repository, Ok(Repository::NotConfigured)));
     let (level, last) = match repository {
         Some((_, Some(age))) => {
@@ -109,18 +130,18 @@ pub fn backups(observed: &Observed, results: &[Outcome]) -> Vec<Row> {
             None => row("Verified", Level::Unknown, "never"),
         });
     }
-    rows.push(
-        finding("Archiving", "archiving")
-            .or_else(|| archiving(observed))
-            .unwrap_or_else(|| row("Archiving", Level::Unknown, "no leader reports it")),
-    );
     rows.extend(
         problem.or_else(|| Some(row("Repository", Level::Ok, format!("pgBackRest, stanza {}", repository?.0)))),
     );
     rows
 }
 
-fn archiving(observed: &Observed) -> Option<Row> {
+/// `None` if no leader has reported it.
+pub fn archiving(observed: &Observed, results: &[Outcome]) -> Option<Row> {
+    finding(results, "Archiving", "archiving").or_else(|| backlog(observed))
+}
+
+fn backlog(observed: &Observed) -> Option<Row> {
     let name = observed.cluster.as_ref().ok()?.keys.leader_name()?;
     let facts = &members(observed).iter().find(|member| member.name == *name)?.diagnostics.as_ref().ok()?.facts;
     if !facts.server.as_ref().ok()?.archives {
@@ -139,6 +160,21 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::overview::{Checkup, Facts};
+
+    #[test]
+    fn a_running_backup_and_a_new_leader_do_not_wait_for_doctor() {
+        let at = "1970-01-01T00:00:00+00:00";
+        let claim = |name| json!({"running": {"member": name, "agent": "", "requested_at": at, "started_at": at}});
+        let tasks = json!({"full": claim("a"), "verify": claim("lost")});
+        let keys =
+            tamada_wire::fixture::cluster(&[("leader", json!("a")), ("members/a", json!({})), ("backups", tasks)]);
+        let facts =
+            Facts { checkup: Some(Checkup { is_outdated: true, ..Checkup::default() }), ..Facts::of_keys(&keys) };
+        let rows = backups(&Overview::new("main", Default::default(), facts)).unwrap();
+        let texts: Vec<_> = rows.into_iter().map(|row| row.text).collect();
+        assert_eq!(texts, ["being checked", "the full backup runs on a, 0 s so far"]);
+    }
 
     #[test]
     fn a_virtual_ip_is_green_only_on_exactly_one_member() {

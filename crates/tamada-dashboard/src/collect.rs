@@ -12,8 +12,9 @@ use serde_json::json;
 use tamada_api::client::Client;
 use tamada_config::Layers;
 use tamada_diagnose::{DcsNodeHealth, Explanation, Inspector};
-use tamada_model::{Cluster, MemberName};
+use tamada_model::{Cluster, MemberName, Wall};
 use tamada_net::clock;
+use tamada_wire::backup_tasks::{BackupTasks, Task};
 use tamada_wire::code::ReportedCode;
 use tamada_wire::rest::MemberStatus;
 use tokio::time::{sleep, timeout};
@@ -27,6 +28,8 @@ const DCS_NODES_INTERVAL: Duration = Duration::from_secs(5);
 /// `doctor` makes every member read its backup repository. It runs once a minute, and after the cluster has changed.
 const DOCTOR_INTERVAL: Duration = Duration::from_secs(60);
 const DOCTOR_MIN_INTERVAL: Duration = Duration::from_secs(5);
+/// A server that has just started may not report yet. Patroni never does, so the repetitions are counted.
+const DOCTOR_REPETITIONS: u32 = 3;
 
 /// What the loops know of each other.
 #[derive(Default)]
@@ -44,6 +47,8 @@ struct Condition {
     /// Each member's name and diagnosis code.
     codes: Vec<(String, ReportedCode)>,
     failed_dcs_nodes: Vec<String>,
+    /// When a backup task last ended.
+    last_task: Option<Wall>,
 }
 
 /// Publishes overviews until it is dropped. It starts afresh when a reload changes the member's configuration.
@@ -98,6 +103,7 @@ async fn watch_members(
                     leader_and_pause: dcs_error.is_none().then(|| (keys.leader_name().cloned(), report.pause)),
                     codes: members.iter().map(|why| (why.name.clone(), why.code.clone())).collect(),
                     failed_dcs_nodes: failed(&dcs_nodes),
+                    last_task: last_task(&keys),
                 };
                 let checkup = shared.borrow_mut().update(condition);
                 let (dcs, keys, at) = (layers.checked.dcs.name(), &*keys, clock::now().wall);
@@ -119,6 +125,11 @@ impl Shared {
         let (checked, checkup) = self.checkup.as_ref()?;
         Some(Checkup { is_outdated: *checked != self.condition, ..checkup.clone() })
     }
+}
+
+fn last_task(keys: &Cluster) -> Option<Wall> {
+    let tasks = BackupTasks::of(keys);
+    Task::ALL.into_iter().filter_map(|task| Some(tasks[task].last.as_ref()?.ended_at)).max()
 }
 
 fn failed(nodes: &[DcsNodeHealth]) -> Vec<String> {
@@ -156,19 +167,24 @@ async fn watch_dcs_nodes(mut inspector: Inspector, nodes: &RefCell<Vec<DcsNodeHe
 }
 
 async fn run_doctor(mut inspector: Inspector, own_name: &str, layers: &Layers, shared: &RefCell<Shared>) {
-    let mut checked = Condition::default();
+    let (mut checked, mut repetitions) = (Condition::default(), 0_u32);
     loop {
         let changed = async {
-            while shared.borrow().condition == checked {
+            while repetitions == 0 && shared.borrow().condition == checked {
                 sleep(MEMBERS_INTERVAL / 4).await;
             }
         };
         let _ = timeout(DOCTOR_INTERVAL - DOCTOR_MIN_INTERVAL, changed).await;
-        checked = shared.borrow().condition.clone();
+        let before = std::mem::replace(&mut checked, shared.borrow().condition.clone());
+        repetitions = if before == checked { repetitions.saturating_sub(1) } else { DOCTOR_REPETITIONS };
         if let Ok((observed, results)) = inspector.doctor().await {
             let routers = cards::routers(&observed, own_name, layers.checked.router.as_ref());
-            let backups = cards::backups(&observed, &results);
-            let checkup = Checkup { at: clock::now().wall, results, routers, backups, is_outdated: false };
+            let (backups, archiving) = (cards::repository(&observed, &results), cards::archiving(&observed, &results));
+            if archiving.is_some() {
+                repetitions = 0;
+            }
+            let (at, is_repeated) = (clock::now().wall, repetitions > 0);
+            let checkup = Checkup { at, results, routers, backups, archiving, is_repeated, is_outdated: false };
             shared.borrow_mut().checkup = Some((checked.clone(), checkup));
         }
         sleep(DOCTOR_MIN_INTERVAL).await;

@@ -37,6 +37,7 @@ pub struct MemberView {
     tags: Map<String, Value>,
     pub why: MemberWhy,
     progress: Option<String>,
+    server_version: Option<String>,
 }
 
 pub fn views(facts: &Facts<'_>, mode: ClusterMode) -> Vec<MemberView> {
@@ -87,6 +88,7 @@ fn view(why: &MemberWhy, facts: &Facts<'_>, mode: ClusterMode, head: Lsn) -> Mem
         site: keys.site_of(&name).map(ToString::to_string),
         why: why.clone(),
         progress: why.progress.as_ref().map(ToString::to_string),
+        server_version: status.server_version.map(|version| version.to_string()),
         is_leader,
         responds: !matches!(why.code.known(), Some(Code::AgentUnreachable | Code::MemberAbsent)),
         is_primary,
@@ -201,7 +203,7 @@ mod tests {
             r#""address":null,"dashboard_url":null,"timeline":2,"lsn":"0/10","receive_lag":0,"replay_lag":null,"#,
             r#""pending_restart":false,"guard":null,"tags":{},"why":{"name":"b","role":null,"state":null,"code":"","#,
             r#""severity":"","status":null,"since":null,"seconds":null,"cause":null,"hint":null,"progress":null,"#,
-            r#""paused_since":null},"progress":null,"actions":[]}"#,
+            r#""paused_since":null},"progress":null,"server_version":null,"actions":[]}"#,
         );
         assert_eq!(members[0].to_json(json!([])).to_string(), expected);
     }

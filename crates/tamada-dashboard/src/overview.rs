@@ -48,6 +48,9 @@ pub struct Checkup {
     pub results: Vec<Outcome>,
     pub routers: Vec<Row>,
     pub backups: Vec<Row>,
+    pub archiving: Option<Row>,
+    /// The leader was not ready, so `doctor` runs again soon.
+    pub is_repeated: bool,
     /// The cluster has changed since.
     pub is_outdated: bool,
 }
@@ -99,7 +102,7 @@ pub fn document(report: &Report, facts: Facts<'_>) -> Value {
         "history": history::promotions(facts.keys, facts.events, leader_timeline),
         "events": events::latest(facts.events),
         "clients": cards::clients(&overview),
-        "backups": facts.checkup.as_ref().map(|checkup| &checkup.backups),
+        "backups": cards::backups(&overview),
         "recovering": facts.keys.active_pitr().map(|key| key.value.member.as_str()),
         "doctor": facts.checkup.as_ref().map(doctor),
         "actions": commands.for_cluster(&overview, !scheduled_switchover.is_null()),

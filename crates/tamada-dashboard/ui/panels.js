@@ -43,11 +43,12 @@ export function verdict({ verdict }) {
     fill(html("span.symbol", symbol), { role: "img", "aria-label": verdict.level }),
     html(
       "div",
-      html("h2", incident && [html("span", `${incident.summary}.`), " "], html("span", verdict.headline)),
-      incident && labelled("When", `${dateAndTime(incident.at)} · ${incident.detail}`),
+      html("h2", verdict.headline),
       labelled(verdict.command ? "Why" : "Now", verdict.cause),
       labelled("Next", verdict.hint),
       verdict.command && command(verdict.command),
+      incident && html("h3", incident.summary),
+      incident && labelled("When", `${dateAndTime(incident.at)} · ${incident.detail}`),
     ),
   );
 }
@@ -123,6 +124,7 @@ function memberRow(member, state) {
       html("p.muted", [role(member, state), member.address].filter(Boolean).join(" · ")),
       html(
         "div.badges",
+        member.server_version && badge("unknown", `PostgreSQL ${member.server_version}`),
         member.pending_restart && badge("warning", "restart pending"),
         Object.entries(member.tags).map(tag),
       ),
@@ -189,11 +191,11 @@ export function doctor({ doctor }) {
   ];
 }
 
-/** @type {Record<Promotion["loss"], [Level, string]>} */
+/** @type {Record<Promotion["loss"], [Level, string?]>} */
 const LOSSES = {
-  lost: ["critical", "data lost"],
-  possible: ["warning", "possible loss"],
-  none: ["ok", "nothing lost"],
+  lost: ["critical"],
+  possible: ["warning"],
+  none: ["ok"],
   discarded: ["info", "later commits discarded"],
   unrestored: ["warning", "later commits not restored"],
   unrecorded: ["unknown", "no loss recorded"],
@@ -213,10 +215,11 @@ const USUAL_REASON = "no recovery target specified";
 /** @param {Promotion} entry */
 function promotion(entry) {
   const isRecovery = entry.kind === "recovery" || entry.kind === "restore";
+  const [severity, loss = entry.loss_text ?? ""] = LOSSES[entry.loss];
   const who = [`${KINDS[entry.kind]} `, html("bdi", entry.leader ?? "an unknown server")];
   return html(
     "li",
-    html("p", html("b", `Timeline ${entry.from} → ${entry.to}`), badge(...LOSSES[entry.loss])),
+    html("p", html("b", `Timeline ${entry.from} → ${entry.to}`), badge(severity, loss)),
     html(
       "p",
       who,

@@ -50,6 +50,7 @@
  * @property {Record<string, unknown>} tags
  * @property {Why} why
  * @property {?string} progress
+ * @property {?string} server_version
  * @property {Action[]} actions
  */
 
@@ -63,6 +64,7 @@
  * @property {?string} leader
  * @property {string} reason
  * @property {"lost" | "possible" | "none" | "discarded" | "unrestored" | "unrecorded"} loss
+ * @property {?string} loss_text The words of `tamadactl history` for a failover or a switchover.
  * @property {?string} loss_detail
  * @property {?string} last_commit The time of the last commit that a recovery brought back.
  */

@@ -63,14 +63,16 @@ fn the_dashboard_follows_a_failover_and_a_dcs_outage() {
     // From here on, the page is not loaded again.
     open(&browser, &cluster, 1);
     browser.wait_for("#topology .replica.critical .name", "a");
-    browser.wait_for("#verdict h2", "ago, commits may be lost. b is the primary; a is down");
+    browser.wait_for("#verdict h2", "b is the primary; a is down");
+    browser.wait_for("#verdict h3", "ago, commits may be lost");
+    browser.wait_for("#members .badge", "PostgreSQL 1");
     browser.wait_for("#events li", "failover from a to b");
     browser.wait_for("#dcs .critical", "a");
-    browser.wait_for("#history li", "Timeline 1 → 2possible loss");
+    browser.wait_for("#history li", "Timeline 1 → 2commits may be lost");
     browser.wait_for("#topology .dcs", "2 of 3 healthy");
     cluster.start(0);
     browser.wait_for("#history li", " transactions, ");
-    browser.wait_for("#verdict h2", "ago, commits were lost.");
+    browser.wait_for("#verdict h3", "ago, commits were lost");
     let synchronous = request(cluster.members[1].rest, "PATCH", "/config", true, r#"{"synchronous_mode": true}"#);
     assert_eq!(synchronous.expect("it responds").status, 200);
     browser.wait_for("#topology .edge.synchronous", "sync");

@@ -30,11 +30,13 @@ fn a_failover_makes_the_headline_and_the_lost_host_stays_until_it_is_removed() {
             has(&state["verdict"]["incident"]["summary"], "s ago, no acknowledged commit lost")
                 && state["members"][lost]["why"]["code"] == "member-absent"
                 && state["history"][0]["kind"] == "failover"
+                && state["members"][survivor]["server_version"].is_string()
                 && state["doctor"]["outdated"] == false
         });
         assert_ne!(after["verdict"]["level"], "ok", "{after}");
         assert_eq!(after["backups"][0]["text"], "not configured", "{after}");
         assert!(after["events"].as_array().unwrap().iter().any(|event| event["kind"] == "failover"), "{after}");
+        check_terminal_output(&hosts, survivor, &name, &after);
 
         let command = |index: usize| after["members"][lost]["actions"][index]["command"].as_str().unwrap();
         let why = hosts.run(survivor, command(0)).unwrap_or_else(|output| output);
@@ -42,6 +44,21 @@ fn a_failover_makes_the_headline_and_the_lost_host_stays_until_it_is_removed() {
         hosts.succeeds(survivor, &format!("{} --force", command(1)));
         overview(&hosts, survivor, "the member is gone", |state| state["members"].as_array().map(Vec::len) == Some(1));
     });
+}
+
+/// A terminal gets the dashboard's words, and a script gets patronictl's output.
+fn check_terminal_output(hosts: &Hosts, host: usize, former: &str, state: &Value) {
+    let texts = [&state["leader"], &state["history"][0]["loss_text"], &state["members"][host]["server_version"]];
+    let [leader, loss, version] = texts.map(|text| text.as_str().unwrap_or_else(|| panic!("{state}")));
+    for (command, line) in [
+        ("history", format!("failover from {former} to {leader}; {loss}")),
+        ("list -e", format!(" PostgreSQL {version}: {leader}")),
+        ("version main", format!("PostgreSQL {version} (Tamada {})", env!("CARGO_PKG_VERSION"))),
+    ] {
+        let on_terminal = format!("SHELL=/bin/sh script -qec 'tamadactl {command}' /dev/null");
+        wait(&line, || hosts.succeeds(host, &on_terminal).contains(&line).then_some(()));
+        assert!(!hosts.succeeds(host, &format!("tamadactl {command}")).contains(&line));
+    }
 }
 
 fn check_certificate_metric(hosts: &Hosts, host: usize) {
