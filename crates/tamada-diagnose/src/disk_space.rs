@@ -79,7 +79,9 @@ pub fn shortages(member: &str, volume: &Volume, server: Option<&Server>) -> Vec<
         }
         if has_wal {
             let when = if is_exhausted { "To remove old WAL" } else { "Once it is full" };
-            hint = format!("{hint}. {when}, run on {member}: {COMMAND} (docs/troubleshoot/full-disk.md)");
+            hint = format!(
+                "{hint}. {when}, run on {member}: {COMMAND} (/usr/share/doc/tamada/manual/troubleshoot/full-disk.md)"
+            );
         }
         found.push(Shortage {
             code: Code::DiskSpaceLow,

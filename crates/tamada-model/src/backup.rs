@@ -147,7 +147,8 @@ pub struct FormerBackup {
 }
 
 impl FormerBackup {
-    pub const RECIPE: &str = "docs/operate/restore-recipes.md#restore-another-major-version";
+    pub const RECIPE: &str =
+        "\"Restore another major version\" in /usr/share/doc/tamada/manual/operate/restore-recipes.md";
 }
 
 /// The beginning of a timeline, from its history file.

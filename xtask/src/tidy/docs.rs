@@ -1,16 +1,25 @@
 //! Checks the documentation: crate headers, links and their anchors, the book's table of contents, the form of
-//! warnings, and the source paths in the architecture page.
+//! warnings, the source paths in the architecture page, and the pages that messages cite.
 
 use super::tree::Tree;
 use super::{ARCHITECTURE, Violation};
 
 const SUMMARY: &str = "docs/SUMMARY.md";
+const INSTALLED: &str = "/usr/share/doc/tamada/manual/";
 const BOOK: &str = "book.toml";
 const WARNING: &str = "> [!CAUTION]";
 const MIN_HEADER_WORDS: usize = 5;
 
 pub fn check(tree: &Tree) -> Vec<Violation> {
-    [crate_headers(tree), broken_links(tree), unlisted_pages(tree), warnings(tree), source_paths(tree)].concat()
+    [
+        crate_headers(tree),
+        broken_links(tree),
+        unlisted_pages(tree),
+        warnings(tree),
+        source_paths(tree),
+        cited_pages(tree),
+    ]
+    .concat()
 }
 
 fn crate_headers(tree: &Tree) -> Vec<Violation> {
@@ -121,10 +130,34 @@ fn source_paths(tree: &Tree) -> Vec<Violation> {
     violations
 }
 
+/// A message cites a page where the packages install it, because a host has no source tree.
+fn cited_pages(tree: &Tree) -> Vec<Violation> {
+    let mut violations = Vec::new();
+    for (path, text) in tree.files("crates/", ".rs").filter(|(path, _)| !path.contains("test")) {
+        let shipped = (1..).zip(text.lines()).take_while(|(_, line)| *line != "mod tests {" && *line != "#[test]");
+        for (number, line) in shipped.filter(|(_, line)| !line.trim_start().starts_with("//")) {
+            for (page, _) in line.split([' ', '"', '(']).filter_map(|word| word.split_once(".md")) {
+                let is_missing = |name: &str| !tree.has(&format!("docs/{name}.md"));
+                if page.starts_with("docs/") || page.strip_prefix(INSTALLED).is_some_and(is_missing) {
+                    violations.push(Violation::at(path, number, format!("{page}.md is no page under {INSTALLED}")));
+                }
+            }
+        }
+    }
+    violations
+}
+
 #[cfg(test)]
 mod tests {
     use super::super::violations;
     use super::*;
+
+    #[test]
+    fn a_message_cites_an_installed_page() {
+        let count = |code: &str| violations(cited_pages, &[("crates/x/src/a.rs", code), ("docs/a.md", "")]).len();
+        assert_eq!(count(&format!("// docs/a.md\nsee {INSTALLED}a.md")), 0);
+        assert_eq!(count(&format!("see docs/a.md or {INSTALLED}b.md")), 2);
+    }
 
     #[test]
     fn a_crate_states_its_purpose() {

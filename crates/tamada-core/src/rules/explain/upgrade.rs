@@ -25,7 +25,7 @@ pub(super) fn add_way_out(diagnosis: &mut Diagnosis, view: &View<'_>) {
         "the upgrade goes on, with all commits, once version {to} admits clients: install what it lacks, or change the \
          setting with: tamadactl edit-config {scope}; or, for ALTER SYSTEM, in each member's postgresql.auto.conf, and \
          then run: tamadactl reload {scope}; for other causes see \
-         docs/operate/major-upgrade.md#if-the-new-version-admits-no-client{}",
+         \"If the new version admits no client\" in /usr/share/doc/tamada/manual/operate/major-upgrade.md{}",
         back.unwrap_or_default()
     ));
 }

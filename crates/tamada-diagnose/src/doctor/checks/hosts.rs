@@ -124,7 +124,8 @@ fn set_aside(name: &str, kept: &SetAside, findings: &mut Findings) {
     );
     let directories: Vec<&str> = kept.tablespaces.iter().chain([&kept.data_dir]).map(String::as_str).collect();
     let hint = format!(
-        "to read it, see docs/operate/stalls.md#data-that-is-set-aside; when you no longer need it, remove {} on that host",
+        "to read it, see \"Data that is set aside\" in /usr/share/doc/tamada/manual/operate/stalls.md; \
+         when you no longer need it, remove {} on that host",
         directories.join(" and ")
     );
     findings.add(Status::Note, Code::DataSetAside, message).on(name).hint(hint);
