@@ -56,6 +56,7 @@ impl From<ClientError> for ConsoleError {
 pub(crate) struct Console {
     session: Session,
     target: Target,
+    user: String,
     /// Whether a `PAUSE` was sent whose reply has not been read.
     is_pausing: bool,
 }
@@ -63,17 +64,23 @@ pub(crate) struct Console {
 impl Console {
     pub async fn connect(target: &Target) -> Result<Self, ConsoleError> {
         let info = target::conninfo(&target.console).map_err(|problem| ConsoleError::Refused(problem.to_string()))?;
-        Ok(Self { session: Session::connect_untrusted(&info).await?, target: target.clone(), is_pausing: false })
+        Ok(Self {
+            session: Session::connect_untrusted(&info).await?,
+            target: target.clone(),
+            user: info.user(),
+            is_pausing: false,
+        })
     }
 
     /// Checks that the target could be paused, and changes nothing. Returns its pools in session mode, which a pause
     /// cannot drain.
     pub async fn inspect(&mut self) -> Result<Vec<String>, ConsoleError> {
-        // Version 1.18 has no `SHOW STATE`. This command always fails, and its error shows both a global pause and
-        // missing rights.
-        match self.session.execute("PAUSE pgbouncer").await.map_err(ConsoleError::from) {
-            Ok(_) | Err(ConsoleError::Refused(_)) => {}
-            Err(error) => return Err(error),
+        // This command always fails, and its error shows both a global pause and missing rights. PgBouncer logs it.
+        if !self.shows_no_obstacle().await? {
+            match self.session.execute("PAUSE pgbouncer").await.map_err(ConsoleError::from) {
+                Ok(_) | Err(ConsoleError::Refused(_)) => {}
+                Err(error) => return Err(error),
+            }
         }
         if self.target.database.is_some()
             && !self.databases_where("SHOW DATABASES", "name", ("paused", "1")).await?.is_empty()
@@ -84,6 +91,18 @@ impl Console {
             return Err(ConsoleError::SeveralProcesses);
         }
         self.databases_where("SHOW POOLS", "database", ("pool_mode", "session")).await
+    }
+
+    /// Whether `SHOW`, which is not logged, proves that the user has the rights and that there is no global pause.
+    async fn shows_no_obstacle(&mut self) -> Result<bool, ConsoleError> {
+        let version = self.version().await?.unwrap_or_default();
+        // Version 1.18 has no `SHOW STATE`.
+        if version.split('.').map_while(|part| part.parse::<u32>().ok()).lt([1, 19]) {
+            return Ok(false);
+        }
+        let admins = self.setting("admin_users").await?.unwrap_or_default();
+        let is_admin = admins.split(',').any(|name| name.trim() == self.user);
+        Ok(is_admin && self.show("SHOW STATE", ("key", "active"), ["value"]).await?.concat() == ["yes"])
     }
 
     /// Such as `1.24.1`.
