@@ -141,6 +141,7 @@ interrupt_deploy() { # COMMAND…
 
 add_hosts_with_an_interruption() {
   on_control "sed -i '/db2:/a\\    db3: {ansible_host: 10.0.0.4}' inventory.yml
+    sed -i '/hostssl/a\\    - hostssl all tamada_pooler_app1 10.0.0.5/32 scram-sha-256' cluster.yml
     echo 'tamada_applications: {hosts: {app1: {ansible_host: 10.0.0.5, tamada_pooler: true}}}' >>inventory.yml"
   refused 'With --limit, include' deploy --limit db3
   interrupt_deploy test -e "$work/db4/root/etc/tamada/tamada.yml"
