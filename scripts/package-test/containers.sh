@@ -144,7 +144,7 @@ show_logs() {
   for host in "${hosts[@]}"; do
     say "--- $host"
     tail -n 5 "$work/$host/console"
-    on "$host" "journalctl --no-pager -n 40 -u 'tamada*' -u 'patroni*' -u 'vip*'" || true
+    on "$host" "journalctl --no-pager -n 40 -u 'tamada*' -u 'patroni*' -u 'vip*'; timeout 20 tamadactl why" || true
   done >&2
 }
 
