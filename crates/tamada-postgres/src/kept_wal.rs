@@ -33,6 +33,8 @@ pub(crate) struct KeptWal {
     /// Locked during an attempt.
     search: Arc<tokio::sync::Mutex<Search>>,
     archiving: tokio::sync::Mutex<()>,
+    /// A job and the search of a standby may overlap, and one would replace a segment that the other has just moved.
+    keeping: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// The search of a running standby's `pg_wal` for unarchived WAL.
@@ -170,8 +172,11 @@ impl Postgres {
 
     /// Takes over the files that the server has marked as ready.
     pub(crate) async fn keep_unarchived_wal(&self, method: Keep) -> Result<(), PgError> {
-        let places = self.kept_wal_places();
+        let (places, keeping) = (self.kept_wal_places(), Arc::clone(&self.0.kept_wal.keeping));
+        // This wait has the deadline of a file operation, and the turn lasts as long as the thread.
+        let turn = self.files(move |_| Ok(keeping.blocking_lock_owned())).await?;
         let kept = self.files(move |config| {
+            let _turn = turn;
             let mut result = Err(io::Error::other("the system identifier is unknown"));
             for place in places {
                 result = keep(&config.data_dir, &place, method).map(|count| (count, place));
