@@ -108,6 +108,12 @@ impl Postgres {
         let is_due = is_clean && self.changes_role(role) || has_upstream && (is_clean || state.is_dirty_primary());
         // The search of the standby reports an unreadable status.
         if is_due && self.copy_or_archive_wal(handle).await.is_ok() && has_upstream && role == Role::Replica {
+            // With `always`, a standby retains the files and archives them itself.
+            if self.has_unarchived_wal().await?
+                && self.setting_after_restart("archive_mode").await.as_deref() == Some("always")
+            {
+                return Ok(());
+            }
             self.move_unsaved_wal(handle).await?;
         }
         Ok(())

@@ -132,7 +132,9 @@ impl Postgres {
         }
         let discarded = self.discarded_for(source).await;
         self.stop(&immediately(Some(self.config().retry_timeout)), RunCallback::Yes, handle).await?;
-        self.save_unarchived_wal(handle).await?;
+        if let Err(error) = self.save_unarchived_wal(handle).await {
+            return unchanged(error);
+        }
         let role = self.role();
         let end = match self.clone_by(repository, &methods, source, replaces, handle).await {
             Ok(()) => self.start_copy(source, upstream, handle).await,

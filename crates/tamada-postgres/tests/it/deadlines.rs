@@ -192,14 +192,37 @@ async fn a_former_primary_neither_follows_nor_is_cloned_while_its_wal_cannot_be_
     let places = places.map(|place| a.dir().join(place + ".unarchived"));
     places.iter().for_each(|place| std::fs::write(place, "").unwrap());
     let follow = Job::StartStandby { upstream: b.upstream(), role: Role::Replica, timeout: None };
-    for job in [reinitialize.clone(), follow] {
-        let end = a.run(job).await;
-        assert!(matches!(&end, JobEnd::Failed(why) if why.contains("would lose WAL")), "{end:?}");
-        a.until("it stays down", |facts| !facts.process.is_running()).await;
-    }
+    let end = a.run(reinitialize.clone()).await;
+    assert!(matches!(&end, JobEnd::Deferred(why) if why.contains("would lose WAL")), "{end:?}");
+    a.until("it is down", |facts| !facts.process.is_running()).await;
+    let end = a.run(follow.clone()).await;
+    assert!(matches!(&end, JobEnd::Failed(why) if why.contains("would lose WAL")), "{end:?}");
+    assert!(!a.probe().await.process.is_running());
+
+    std::fs::write(a.config.data_dir.join("postgresql.auto.conf"), "archive_mode = always\n").unwrap();
+    assert_eq!(a.run(follow).await, JobEnd::Done);
     places.iter().for_each(|place| std::fs::remove_file(place).unwrap());
     assert_eq!(a.run(reinitialize).await, JobEnd::Done);
     assert_archives(&a, &segment).await;
+}
+
+#[tokio::test]
+async fn pg_rewind_gets_a_segment_back_that_was_moved() {
+    let (a, _) = primary_with_unarchived_wal("a").await;
+    let (b, _) = successor_of(&a).await;
+    assert!(b.postgres.checkpoint_after_promote().await.unwrap());
+    let segment = a.sql("CREATE TABLE lost (); SELECT pg_walfile_name(pg_switch_wal())").await.unwrap();
+    let system_id = a.sql("SELECT system_identifier FROM pg_control_system()").await.unwrap();
+    assert!(matches!(a.run(Job::Stop(fast_stop())).await, JobEnd::Stopped(Some(_))));
+    let kept = a.dir().join(format!("data.unarchived/{system_id}/pg_wal"));
+    std::fs::create_dir_all(kept.join("archive_status")).unwrap();
+    for file in [format!("archive_status/{segment}.ready"), segment.clone()] {
+        std::fs::rename(a.config.data_dir.join("pg_wal").join(&file), kept.join(file)).unwrap();
+    }
+    let written = std::fs::read(kept.join(&segment)).unwrap();
+    assert_eq!(a.run(crate::rewind::rewind_from(&b)).await, JobEnd::Done);
+    assert!(a.config.data_dir.join("backup_label").exists());
+    assert!(std::fs::read(kept.join(&segment)).unwrap() == written);
 }
 
 #[tokio::test]
