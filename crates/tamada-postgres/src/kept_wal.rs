@@ -193,6 +193,18 @@ impl Postgres {
         Ok(())
     }
 
+    /// Copies a moved segment that pg_rewind's `errors` name back to `pg_wal`. Returns whether it did.
+    pub(crate) async fn return_kept_segment(&self, errors: &str, min_free: u64) -> bool {
+        let mut words = errors.rsplit(|c: char| !c.is_ascii_alphanumeric());
+        let Some(segment) = words.find(|word| wal::is_segment(word)).map(str::to_owned) else { return false };
+        let places = self.kept_wal_places();
+        let returned = self.files(move |config| {
+            let Some(place) = places.iter().find(|place| is_kept(place, &segment)) else { return Ok(false) };
+            copy_back(&config.data_dir, place, &segment, min_free).map_err(PgError::file("copying WAL from", place))
+        });
+        returned.await.inspect_err(|error| tracing::error!("{}", error.with_causes())).unwrap_or(false)
+    }
+
     /// Called by each probe. It reads the disk only after the agent's or a standby's start, and after WAL was kept.
     pub(crate) fn archive_kept_wal_in_background(&self, probe: &Probe) {
         self.keep_wal_of_standby(probe);
@@ -342,6 +354,21 @@ fn move_file(data_dir: &Path, place: &Path, file: &str) -> io::Result<bool> {
         io::ErrorKind::CrossesDevices => Ok(false),
         _ => report_if_recycled(data_dir, file).then_some(true).ok_or(error),
     }
+}
+
+fn copy_back(data_dir: &Path, place: &Path, segment: &str, min_free: u64) -> io::Result<bool> {
+    let (kept, directory) = (place.join("pg_wal").join(segment), data_dir.join("pg_wal"));
+    if directory.join(segment).try_exists()? {
+        return Ok(false);
+    }
+    if storage::free_bytes(&directory).unwrap_or(u64::MAX) < min_free + fs::metadata(&kept)?.len() {
+        return Err(io::ErrorKind::StorageFull.into());
+    }
+    // PostgreSQL restores segments under this name too, and removes what is left of one.
+    let partial = directory.join("RECOVERYXLOG");
+    fs::copy(kept, &partial)?;
+    fs::File::open(&partial)?.sync_all()?;
+    fs::rename(partial, directory.join(segment)).map(|()| true)
 }
 
 /// Call this after the file was read: a running standby renames a segment before it overwrites it.

@@ -335,6 +335,9 @@ impl Postgres {
             if output.ok() {
                 return Ok(Ok(()));
             }
+            if self.return_kept_segment(&output.stderr, MIN_FREE_MB << 20).await {
+                continue;
+            }
             let missing = wal::missing_segment(&output.stderr).or_else(|| wal::missing_segment(&output.stdout));
             let fetched = match (&restore_command, missing) {
                 (Some(command), Some(segment)) if !restores_itself => self.fetch(command, &segment, handle).await?,
