@@ -5,7 +5,7 @@ mod as_member;
 mod check;
 mod directories;
 mod finish;
-mod huge_pages;
+pub(crate) mod huge_pages;
 mod inventory;
 mod jobs;
 pub(crate) mod manifest;

@@ -25,6 +25,7 @@ pub(super) const RETRY: Duration = Duration::from_secs(1);
 pub(super) const SLOW_RETRY: Duration = Duration::from_secs(5);
 /// For what no fingerprint shows, such as a new file in an `include_dir`.
 const FULL_CHECK: Duration = Duration::from_secs(300);
+pub(super) const PGBACKREST_ITEM: &str = "pgbackrest.conf";
 
 /// When the next round is needed.
 #[derive(Default)]
@@ -33,6 +34,8 @@ pub(crate) struct Schedule {
     fingerprint: Option<(u64, i32, &'static str)>,
     due: Option<Deadline>,
     rounds_running: Arc<AtomicUsize>,
+    /// Whether the last round has reported what the server uses, or why it cannot tell.
+    pub has_findings: bool,
 }
 
 impl Schedule {
@@ -52,9 +55,11 @@ impl Schedule {
         starts
     }
 
-    /// Whether no round is running or about to be repeated.
+    /// Whether the last round has findings, and no round is running or about to be repeated.
     pub fn is_settled(&self) -> bool {
-        self.rounds_running.load(Ordering::Relaxed) == 0 && self.due.is_some_and(|due| due.left() > RETRY)
+        self.has_findings
+            && self.rounds_running.load(Ordering::Relaxed) == 0
+            && self.due.is_some_and(|due| due.left() > RETRY)
     }
 
     pub fn watch(&mut self, files: impl IntoIterator<Item = PathBuf>) {
@@ -147,7 +152,10 @@ impl Postgres {
 
     /// One round. `changing_sync_names` ends with the write, so that the verification does not hold up the HA cycle.
     pub(crate) async fn converge(&self, changing_sync_names: Option<InProgress>) {
-        self.0.conf.with(|conf| conf.schedule.due = Some(Deadline::after(FULL_CHECK)));
+        self.0.conf.with(|conf| {
+            conf.schedule.due = Some(Deadline::after(FULL_CHECK));
+            conf.schedule.has_findings = false;
+        });
         if self.0.lifecycle.with(|lifecycle| lifecycle.adopted_unfinished_bootstrap) {
             return;
         }
@@ -165,7 +173,7 @@ impl Postgres {
     async fn converge_pgbackrest(&self) {
         let problem = self.pgbackrest().write_config().await.err().map(|error| {
             self.converge_within(SLOW_RETRY);
-            ("pgbackrest.conf".to_owned(), format!("cannot write pgBackRest's configuration: {}", error.with_causes()))
+            (PGBACKREST_ITEM.to_owned(), format!("cannot write pgBackRest's configuration: {}", error.with_causes()))
         });
         self.0.conf.with(|conf| conf.pending.report(Step::PgBackRest, problem.into_iter().collect()));
     }

@@ -201,7 +201,7 @@ fn configured_parameters(config: &PostgresConfig, major: PgMajor) -> BTreeMap<St
 }
 
 /// Translates legacy names, and omits parameters that this version does not have.
-fn translated(conf: &Document, major: PgMajor) -> BTreeMap<String, String> {
+pub(super) fn translated(conf: &Document, major: PgMajor) -> BTreeMap<String, String> {
     let mut parameters = BTreeMap::new();
     for (name, value) in conf.iter().filter(|(_, value)| !value.is_null()) {
         let (name, value) = match name.as_str() {

@@ -4,15 +4,17 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
-use tamada_model::{PostgresConfig, Role, units};
+use tamada_model::{PostgresConfig, Role, Unverified, units};
 use tamada_process::child;
 
 use super::access::AccessFile;
+use super::converge::PGBACKREST_ITEM;
 use super::libraries::SEARCH_PATH;
 use super::parameters::{Parameters, configured};
 use super::validate::{Validator, file_in_memory};
 use super::{controlled, recovery};
 use crate::tools::Tool;
+use crate::upgrade::huge_pages::Pool;
 use crate::{PgError, Postgres};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -24,7 +26,7 @@ const OPTIONS: &str = "--huge_pages=on --shared_memory_type=sysv --log_min_messa
 
 pub struct Applied {
     pub pending_restart: Vec<String>,
-    /// Why valid parameters and rules are not in force.
+    /// Why valid settings are not in force, or why the agent cannot tell.
     pub problems: Vec<String>,
     /// The rest of the pending configuration.
     pub warnings: Vec<String>,
@@ -44,6 +46,9 @@ impl Postgres {
         let mut objections: BTreeSet<_> = ignored
             .map(|name| format!("{name} is ignored among the parameters; see postgresql.recovery_conf"))
             .collect();
+        if proposed.recovery_conf != present.recovery_conf {
+            objections.extend(&self.recovery_refusals(proposed).await - &self.recovery_refusals(&present).await);
+        }
         for role in [Role::Primary, Role::Replica, Role::StandbyLeader] {
             let [mut before, mut after] = [&*present, proposed].map(|config| parameters(config, role));
             if before == after || !tried.insert(after.clone()) {
@@ -57,13 +62,37 @@ impl Postgres {
             }
             objections.extend(&self.refusals(&mut after).await - &self.refusals(&mut before).await);
             if objections.is_empty() {
-                objections = self.try_start(after).await?;
+                objections = match self.try_start(after).await {
+                    // A library can kill the postmaster without a message.
+                    Err(error @ PgError::Exited { .. }) if self.try_start(before.clone()).await.is_ok() => {
+                        return Ok([format!("PostgreSQL does not start with these parameters: {error}")].into());
+                    }
+                    result => result?,
+                };
                 if !objections.is_empty() {
                     objections = &objections - &self.try_start(before).await.unwrap_or_default();
                 }
             }
         }
         Ok(objections)
+    }
+
+    async fn recovery_refusals(&self, config: &PostgresConfig) -> BTreeSet<String> {
+        let mut found = self.refusals(&mut recovery::translated(&config.recovery_conf, self.major())).await;
+        let unknown = config.recovery_conf.keys().filter(|name| !recovery::is_recovery_parameter(name));
+        found.extend(unknown.map(|name| format!("{name} in recovery_conf is not a recovery parameter")));
+        found
+    }
+
+    /// `None` if the server starts without huge pages, too.
+    async fn required_pool(&self, parameters: &Parameters) -> Result<Option<Pool>, PgError> {
+        if parameters.get("huge_pages").and_then(|value| units::boolean(value)) != Some(true) {
+            return Ok(None);
+        }
+        let size = parameters.get("huge_page_size").and_then(|size| units::integer(size, Some("kB")));
+        let (size, pid) =
+            (size.filter(|kb| *kb > 0).map(i64::unsigned_abs), self.postmaster().map(|server| server.pid));
+        self.files_quick(move |_| Ok(Some(Pool::read(size, pid)))).await
     }
 
     /// Removes what a start would leave out, and returns why.
@@ -84,12 +113,13 @@ impl Postgres {
         if !parameters.contains_key(SEARCH_PATH) {
             parameters.extend(self.setting_after_restart(SEARCH_PATH).await.map(|path| (SEARCH_PATH.into(), path)));
         }
+        let pool = self.required_pool(&parameters).await?;
         let file = file_in_memory(&Vec::from_iter(parameters)).map_err(PgError::file("writing", Path::new("memfd")))?;
         let scratch = self.hba().scratch(String::new()).await?;
         let mut command = child::command(&self.tools().path(Tool::Postgres));
         command.arg("-D").arg(&scratch.path).args(OPTIONS.split(' ')).stdin(file).env_remove("NOTIFY_SOCKET");
         let output = child::output(command, TIMEOUT).await?;
-        start_problems(&output.stderr, host_memory()).ok_or_else(|| PgError::Exited {
+        start_problems(&output.stderr, host_memory(), pool).ok_or_else(|| PgError::Exited {
             tool: "postgres".to_owned(),
             code: output.code.to_string(),
             detail: String::new(),
@@ -106,7 +136,8 @@ impl Postgres {
         let pending_restart = restart.into_iter().chain(self.outdated_binary()).map(|(name, _)| name).collect();
         let (mut problems, mut warnings) = (Vec::new(), Vec::new());
         for (item, reason) in pending {
-            match valid.contains_key(&item) || AccessFile::ALL.iter().any(|file| file.name() == item) {
+            let is_file = item == PGBACKREST_ITEM || AccessFile::ALL.iter().any(|file| file.name() == item);
+            match valid.contains_key(&item) || is_file || item == Unverified::ITEM {
                 true => problems.push(reason),
                 false => warnings.push(reason),
             }
@@ -126,7 +157,7 @@ fn host_memory() -> Option<i64> {
 }
 
 /// `None` if the postmaster ended early without a message. The log also has the environment, so it is never quoted whole.
-fn start_problems(log: &str, memory: Option<i64>) -> Option<BTreeSet<String>> {
+fn start_problems(log: &str, memory: Option<i64>, pool: Option<Pool>) -> Option<BTreeSet<String>> {
     let (log, rest) = log.split_once("invoking IpcMemoryCreate(size=").unwrap_or((log, ""));
     let size = rest.split_once(')').and_then(|(size, _)| size.parse::<i64>().ok());
     let problem = |line: &str| {
@@ -137,5 +168,8 @@ fn start_problems(log: &str, memory: Option<i64>) -> Option<BTreeSet<String>> {
     problems.extend(size.zip(memory).filter(|(size, memory)| size > memory).map(|(size, memory)| {
         format!("PostgreSQL would need {} MB of shared memory, and the host has {} MB", size >> 20, memory >> 20)
     }));
+    let shortage =
+        size.zip(pool).and_then(|(size, pool)| pool.shortage(size.unsigned_abs().div_ceil(pool.page_kb << 10)));
+    problems.extend(shortage.map(|shortage| format!("PostgreSQL {shortage}, or set huge_pages to try")));
     (size.is_some() || !problems.is_empty()).then_some(problems)
 }

@@ -64,9 +64,10 @@ impl Postgres {
             Err(error) => {
                 let reason =
                     format!("cannot check which configuration is in effect, will retry: {}", error.with_causes());
-                self.0
-                    .conf
-                    .with(|conf| conf.pending.report(Step::Verify, [(Unverified::ITEM.to_owned(), reason)].into()));
+                self.0.conf.with(|conf| {
+                    conf.pending.report(Step::Verify, [(Unverified::ITEM.to_owned(), reason)].into());
+                    conf.schedule.has_findings = true;
+                });
                 self.converge_within(SLOW_RETRY);
             }
         }
@@ -111,6 +112,7 @@ impl Postgres {
             chosen.retain(|name, _| !config.defaulted_parameters.contains(name));
             conf.pending.report(Step::Verify, view.problems(&chosen));
             conf.schedule.watch(watched);
+            conf.schedule.has_findings = true;
             view.ignored_alter_system(&conf.parameters)
         });
         self.validator().warn(warnings);

@@ -2,8 +2,8 @@
 
 use std::fs;
 
-pub(super) struct Pool {
-    page_kb: u64,
+pub(crate) struct Pool {
+    pub page_kb: u64,
     /// The size that `vm.nr_hugepages` counts. It is 512 MB on arm64 with 64 kB pages.
     default_kb: u64,
     /// Those that no process has reserved, and those that the kernel may add.
