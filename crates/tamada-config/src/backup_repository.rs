@@ -24,6 +24,12 @@ pub fn url(dynamic: &Document) -> Option<RepositoryUrl> {
     text(dynamic, key!("backup.repository"))?.parse().ok()
 }
 
+/// How many full and how many differential backups are kept at most.
+pub fn retention(dynamic: &Document) -> [i64; 2] {
+    let diff = integer(dynamic, key!("backup.retention.diff"), None);
+    [row!("backup.retention.full").integer(dynamic), diff.unwrap_or(i64::MAX)]
+}
+
 /// The dynamic configuration after a set-up. A stanza, a retention and a schedule that it has already stay, and
 /// placeholders for archiving go.
 pub fn set_up(dynamic: &Document, scope: &str, group: Option<i64>, repository: Option<&RepositoryUrl>) -> Document {

@@ -1,8 +1,9 @@
 //! What members make of a dynamic configuration, computed without any member's local configuration.
 
-use tamada_model::{Document, Settings};
+use tamada_model::{Document, PermanentSlot, Settings};
 
 pub use crate::last_valid::{LAST_VALID, Resolved, in_force, resolve};
+use crate::rows::row;
 use crate::{check, effective, keys, timing};
 
 /// The settings of a member whose own file overrides nothing, and the warnings about adjusted timeouts. `dcs` is the
@@ -23,9 +24,16 @@ pub fn review_change(before: &Document, after: &Document, dcs: &str) -> Resolved
     let known = other_warnings(&previous, dcs);
     let others = other_warnings(&resolved.in_force, dcs);
     resolved.warnings.extend(others.into_iter().filter(|warning| !known.contains(warning)));
-    resolved.warnings.extend(check::lost_member_rule(&previous, &resolved.in_force));
-    resolved.warnings.extend(crate::backup_repository::lost_settings(&previous, &resolved.in_force));
+    resolved.warnings.extend(side_effects(&previous, &resolved.in_force));
     resolved
+}
+
+/// The warnings for a valid change that removes the members' rule or the backups.
+pub fn side_effects(before: &Document, after: &Document) -> Vec<String> {
+    check::lost_member_rule(before, after)
+        .into_iter()
+        .chain(crate::backup_repository::lost_settings(before, after))
+        .collect()
 }
 
 /// What members would ignore or adjust in `after`, and do not in `before`.
@@ -41,10 +49,10 @@ pub fn new_mistakes(before: &Document, after: &Document, dcs: &str) -> Vec<Strin
     found
 }
 
-/// The permanent slots that a change drops, also to create them in another form.
-pub fn dropped_slots(before: &Document, after: &Document) -> Vec<String> {
-    let [before, after] = [before, after].map(|config| check::permanent_slots(config, &mut Vec::new()));
-    before.into_iter().filter(|(name, slot)| after.get(name) != Some(slot)).map(|(name, _)| name).collect()
+/// The permanent slots that the members keep.
+pub fn kept_slots(config: &Document) -> Vec<(String, PermanentSlot)> {
+    let uses_slots = row!("postgresql.use_slots").flag(config);
+    check::permanent_slots(config, &mut Vec::new()).into_iter().filter(|_| uses_slots).collect()
 }
 
 fn other_warnings(in_force: &Document, dcs: &str) -> Vec<String> {

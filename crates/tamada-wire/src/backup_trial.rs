@@ -1,6 +1,7 @@
 //! `POST /tamada/backups/trial`: a member tries a repository before `tamadactl backups setup` stores it.
 
 use serde::{Deserialize, Serialize};
+use tamada_model::Document;
 
 pub const BACKUP_TRIAL_PATH: &str = "/tamada/backups/trial";
 
@@ -8,6 +9,9 @@ pub const BACKUP_TRIAL_PATH: &str = "/tamada/backups/trial";
 pub struct TrialRequest {
     /// The proposed `backup.repository`. Without one, the member reads the repository that it has.
     pub repository: Option<String>,
+    /// The dynamic configuration that will be stored with it, if more changes. Tamada 0.3.0 ignores this.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub configuration: Option<Document>,
     /// Proposed S3 keys, encrypted as in the DCS key `secrets`.
     pub secrets: Option<String>,
     /// The number of the directory that the member leaves in the repository. Without one, it removes them all.

@@ -3,6 +3,7 @@
 //! All checks precede the one compare-and-swap. What follows it depends only on the members' state, so a second run
 //! continues an interrupted one.
 
+mod effects;
 mod file;
 mod members;
 mod merge;
@@ -11,21 +12,23 @@ mod tests;
 
 use std::collections::BTreeSet;
 
+use futures_util::future::join_all;
 use serde_json::json;
-use tamada_config::backup_repository::{set_up, url};
+use tamada_config::backup_repository::url;
 use tamada_config::dynamic;
 use tamada_config::secrets::{Keys, Name, Sealed};
 use tamada_dcs::{Change, key};
 use tamada_model::{Action, Document, shell_word};
 
 use super::backups_setup::{self, refusal};
-use super::edit_config::{self, diff, parameters, restart_hint, warn};
+use super::edit_config::{self, diff, parameters, warn};
 use super::{config_key, hba, require_permitted, restart};
 use crate::cli::{Args, CHECK, DECLARED, FORCE, PRUNE, RESTART, ROLLING};
 use crate::context::{Context, update_failure};
 use crate::failure::Failure;
 use crate::members::NamedCluster;
 use merge::Merge;
+pub(super) use merge::is_equal;
 
 /// The exit code of `--check`.
 const WOULD_CHANGE: u8 = 3;
@@ -50,20 +53,27 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     ctx.console.report.set("pending_restart", json!([]));
     let declared = edit_config::read(ctx, args.text(DECLARED).unwrap_or_default(), file::parse).await?;
     let named = hba::read(ctx, args).await?;
-    let (before, after) = (named.config_in_force(), wanted(ctx, &named, &declared, args.flag(PRUNE))?);
+    let merge = |stored: &Document| Merge::new(stored, &declared, args.flag(PRUNE), &named.scope, named.group);
+    let before = named.config_in_force();
+    let Merge { after, mut warnings, mut errors, .. } = merge(&before);
+    let lacks_webhook = declared.has_webhook && !has_webhook(ctx, &named);
+    if lacks_webhook {
+        // A script's dry run has also skipped the command that stores it.
+        let messages = if args.flag(CHECK) { &mut warnings } else { &mut errors };
+        messages.push(format!("the cluster has no webhook; `{} notify webhook -` stores one", ctx.prog));
+    }
+    require_none(&errors)?;
     let (differs, is_new_repository) = (after != before, url(&after).is_some() && url(&after) != url(&before));
-    let mut restarts = restart_hint::names(&before, &after);
-    restarts.extend((is_new_repository && url(&before).is_none()).then(|| "archive_mode".to_owned()));
+    let mut restarts = effects::restarts(&before, &after);
+    // A mistake can put a secret where no mask expects it, so the difference is printed afterwards.
+    require_valid(ctx, &named, &declared, &after).await?;
+    warn(ctx, &warnings);
     if differs {
         let diff = diff::unified(&file::text(&before), &file::text(&after));
         ctx.console.print_result(&diff, [("diff", json!(diff))]);
-        require_permitted(&named, Action::Apply)?;
-        require_none(&dynamic::new_mistakes(&before, &after, ctx.dcs_config()?.section()))?;
-        try_on_members(ctx, &named, &after).await?;
         warn(ctx, &Vec::from_iter(edit_config::unknown_preferred_leader(&named, &after)));
-        let mut hidden = parameters::hidden(ctx, &named, &before, &after).await;
-        hidden.extend(parameters::overridden(&before, &after, ctx.dcs_config()?.section()));
-        warn(ctx, &hidden);
+        let overridden = parameters::overridden(&before, &after, ctx.dcs_config()?.section());
+        warn(ctx, overridden.as_slice());
         if args.flag(RESTART) && !restarts.is_empty() {
             restart::undisturbed_leader(&named)
                 .map_err(|cause| refusal(format!("--restart cannot proceed: {cause}")))?;
@@ -73,11 +83,15 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         }
     }
     if args.flag(CHECK) {
-        // The change may be what solves a problem.
-        let now = members::await_applied(ctx, &named, false).await?;
-        warn(ctx, &[now.warnings, now.problems].concat());
-        restarts.extend(now.pending_restart);
-        let would_change = differs || args.flag(RESTART) && !restarts.is_empty();
+        if differs {
+            // The change may be what solves a problem.
+            let now = members::await_applied(ctx, &named, false).await?;
+            warn(ctx, &[now.warnings, now.problems].concat());
+            restarts.extend(now.pending_restart);
+        } else {
+            restarts = await_in_force(ctx, &named, false).await?;
+        }
+        let would_change = differs || lacks_webhook || args.flag(RESTART) && !restarts.is_empty();
         ctx.console.report.note_change(would_change);
         ctx.console.report.success_code = if would_change { WOULD_CHANGE } else { 0 };
         ctx.console.print(if would_change { "The cluster would change" } else { "No difference" });
@@ -85,7 +99,8 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         return Ok(());
     }
     if is_new_repository {
-        backups_setup::try_on_members(ctx, &backups_setup::members(&named), url(&after).as_ref(), None).await?;
+        let members = backups_setup::members(&named);
+        backups_setup::try_on_members(ctx, &members, url(&after).as_ref(), None, Some(after.clone())).await?;
     }
     if differs {
         store(ctx, &named, &after).await?;
@@ -99,23 +114,40 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
             ctx.fail_if_strict("A restart is still pending; repeat the command");
         }
     }
+    let stored = ctx.read_again(&named).await?.config_in_force();
+    if stored != after && merge(&stored).after != stored {
+        ctx.fail_if_strict("The configuration was edited concurrently, and differs from the file; repeat the command");
+    }
     name_restarts(ctx, &named, pending);
     Ok(())
 }
 
-fn wanted(ctx: &mut Context, named: &NamedCluster, file: &file::Declared, prunes: bool) -> Result<Document, Failure> {
+/// What a short file gives is checked in every run. An export is not refused for what the cluster already stores.
+async fn require_valid(
+    ctx: &mut Context,
+    named: &NamedCluster,
+    file: &file::Declared,
+    after: &Document,
+) -> Result<(), Failure> {
     let before = named.config_in_force();
-    let Merge { mut after, mut warnings, errors, .. } = Merge::new(&before, file, prunes);
-    require_none(&errors)?;
-    if let Some(repository) = url(&after).filter(|new| Some(new) != url(&before).as_ref()) {
-        // The file wins over the defaults of a set-up, as it will in the next run.
-        after = Merge::new(&set_up(&after, &named.scope, named.group, Some(&repository)), file, prunes).after;
+    let accepted = if file.is_complete { before.clone() } else { edit_config::without(&before, &file.settings) };
+    require_none(&dynamic::new_mistakes(&accepted, after, ctx.dcs_config()?.section()))?;
+    if *after != before {
+        require_permitted(named, Action::Apply)?;
+        try_on_members(ctx, named, after).await?;
     }
-    if file.has_webhook && !has_webhook(ctx, named) {
-        warnings.push(format!("the cluster has no webhook; `{} notify webhook -` stores one", ctx.prog));
+    require_none(&parameters::warnings(ctx, &named.cluster, &accepted, after).await.unwrap_or_default())?;
+    let overridden = hidden(ctx, named, &Document::new(), after).await;
+    if !overridden.is_empty() {
+        require_none(&hidden(ctx, named, &accepted, after).await)?;
     }
-    warn(ctx, &warnings);
-    Ok(after)
+    warn(ctx, &overridden);
+    Ok(())
+}
+
+async fn hidden(ctx: &Context, named: &NamedCluster, before: &Document, after: &Document) -> Vec<String> {
+    let names = named.cluster.members.keys();
+    join_all(names.map(|name| parameters::hidden(ctx, named, Some(name), before, after))).await.concat()
 }
 
 /// Has the members try the parameters and rules that change.

@@ -56,7 +56,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let is_new = repository != before;
     check_cluster(&named, is_new)?;
     let keys = s3_keys(ctx, args, repository.as_ref()).await?;
-    let trials = try_on_members(ctx, &members(&named), repository.as_ref(), keys.as_ref()).await?;
+    let trials = try_on_members(ctx, &members(&named), repository.as_ref(), keys.as_ref(), None).await?;
     let needs_restart = trials.values().any(|trial| trial.needs_restart);
     if needs_restart && named.cluster.failover.is_some() {
         return Err(refusal("archiving needs a restart, and a switchover is scheduled")
@@ -155,7 +155,7 @@ async fn renew_keys(ctx: &mut Context, args: &Args, named: &NamedCluster) -> Res
     if check_cluster(named, false).is_ok() {
         let mut primary = members(named);
         primary.retain(|(name, member)| Some(*name) == named.cluster.leader_name() && member.is_running());
-        try_on_members(ctx, &primary, repository.as_ref(), Some(&keys)).await?;
+        try_on_members(ctx, &primary, repository.as_ref(), Some(&keys), None).await?;
     }
     secrets::change_to(ctx, named, Name::S3, keys).await?;
     ctx.console.print("The S3 keys are changed");
@@ -254,8 +254,9 @@ pub(super) async fn try_on_members(
     members: &[(&MemberName, &Member)],
     repository: Option<&RepositoryUrl>,
     keys: Option<&Entry>,
+    configuration: Option<Document>,
 ) -> Result<Trials, Failure> {
-    let request = trial_request(ctx, repository, keys)?;
+    let request = TrialRequest { configuration, ..trial_request(ctx, repository, keys)? };
     let first_mark = tamada_net::clock::now().wall.micros().unsigned_abs();
     let (mut trials, mut failure) = (Trials::new(), None);
     for (mark, &(name, member)) in (first_mark..).zip(members) {

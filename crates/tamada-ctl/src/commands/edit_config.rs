@@ -62,7 +62,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     warn(ctx, &warnings);
     let refused = parameters::warnings(ctx, &named.cluster, &written, &after).await.unwrap_or_default();
     warn(ctx, &refused);
-    let hidden = parameters::hidden(ctx, &named, &written, &after).await;
+    let hidden = parameters::hidden(ctx, &named, named.cluster.leader_name(), &written, &after).await;
     warn(ctx, &hidden);
     super::hba::warn_about_edit(ctx, &named, &to_store).await;
     let ends_pause = named.mode().pause && !ClusterMode::of_config(&in_force(&to_store)).pause;
@@ -93,7 +93,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
 }
 
 /// A value that the command gives is checked as a new one, although an earlier run may have stored it.
-fn without(stored: &Document, given: &Document) -> Document {
+pub(super) fn without(stored: &Document, given: &Document) -> Document {
     let rest = |(key, value): (&String, &Value)| match (value, given.get(key)) {
         (Value::Object(section), Some(Value::Object(given))) => Some((key.clone(), without(section, given).into())),
         (_, given) => (given != Some(value)).then(|| (key.clone(), value.clone())),

@@ -3,7 +3,7 @@
 //! Every member checks the new list, a compare-and-swap writes it, and the command waits until it is loaded.
 
 pub mod migrate;
-mod survey;
+pub(super) mod survey;
 
 use std::cell::Cell;
 use std::collections::BTreeSet;

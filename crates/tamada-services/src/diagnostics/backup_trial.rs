@@ -38,6 +38,7 @@ impl Collector {
             return Err(Refusal::OtherKey);
         }
         let group = checked.postgres.citus.as_ref().map(|citus| citus.group.into());
+        let dynamic = request.configuration.as_ref().unwrap_or(dynamic);
         let dynamic = backup_repository::set_up(dynamic, &checked.postgres.scope, group, url.as_ref());
         let proposed = check_running(&local.with_secrets(secrets), &dynamic, &checked.start_values);
         let proposed = proposed.map_err(|errors| Refusal::Invalid(format_errors(&errors)))?.postgres;

@@ -81,6 +81,10 @@ pub fn is_rules(path: &[&str]) -> bool {
     matches!(path, ["postgresql", key] if key.starts_with("pg_hba"))
 }
 
+pub fn is_maps(path: &[&str]) -> bool {
+    matches!(path, ["postgresql", key] if key.starts_with("pg_ident"))
+}
+
 /// The lower-case name, if the path is a PostgreSQL parameter's.
 pub fn parameter(path: &[&str]) -> Option<String> {
     let ["postgresql", section, name] = path else { return None };
@@ -102,7 +106,7 @@ pub fn masked(path: &[&str], value: &Value) -> Value {
     let is_plain = parameter(path).is_some_and(|name| {
         !name.contains('.') && !name.ends_with("_command") && !name.ends_with("conninfo") && !names_secret(&name)
     });
-    if is_plain || is_slot(path) || matches!(path, ["backup", "repository"] | ["postgresql", "pg_ident"]) {
+    if is_plain || is_slot(path) || is_maps(path) || path == ["backup", "repository"] {
         return value.clone();
     }
     let is_secret = path.iter().any(|key| names_secret(key) || *key == "ssl_passphrase_command");
@@ -112,12 +116,15 @@ pub fn masked(path: &[&str], value: &Value) -> Value {
         }
         Value::Array(items) => items.iter().map(|item| masked(path, item)).collect(),
         Value::String(_) | Value::Number(_) if is_secret && boolean(value).is_none() => MASK.into(),
-        Value::String(text) => {
-            // The path of a webhook's URL is its credential.
-            let start =
-                ["http://", "https://"].iter().filter_map(|scheme| Some(text.find(scheme)? + scheme.len())).min();
-            masked_entry("", &start.map_or_else(|| value.clone(), |at| format!("{}{MASK}", &text[..at]).into()))
-        }
+        Value::String(text) => masked_entry("", &cut_after_host(text).map_or_else(|| value.clone(), Value::from)),
         Value::Null | Value::Bool(_) | Value::Number(_) => value.clone(),
     }
+}
+
+/// The path of a webhook's URL is its credential. `None` if there is nothing to hide.
+fn cut_after_host(text: &str) -> Option<String> {
+    let start = ["http://", "https://"].iter().filter_map(|scheme| Some(text.find(scheme)? + scheme.len())).min()?;
+    let rest = &text[start..];
+    let end = if rest.contains('@') { start } else { start + rest.find(['/', '?', '#', ' ', '\t', '\n'])? + 1 };
+    (end < text.len()).then(|| format!("{}{MASK}", &text[..end]))
 }

@@ -6,10 +6,12 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use hyper::Method;
 use serde_json::json;
+use tamada_config::value_at;
 use tamada_model::{Document, Member};
 use tamada_wire::parameters::{PARAMETERS_PATH, ParametersRequest, ParametersResponse, Progress};
 
 use crate::commands::edit_config::{parameters, warn};
+use crate::commands::hba::survey::{NoStatus, post};
 use crate::commands::reload::ttl;
 use crate::context::{Context, Request};
 use crate::failure::Failure;
@@ -20,29 +22,18 @@ const TRIAL_TIMEOUT: Duration = Duration::from_secs(45);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 /// On top of `ttl`, in which a member either reads `/config` or loses its key.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(20);
-const OLDER: &str = "runs Patroni or an older Tamada";
 
-/// `None` from a member that does not know the request. The error is in the words that follow the member's name.
-async fn ask(
-    ctx: &Context,
-    member: &Member,
-    request: &ParametersRequest,
-) -> Result<Option<ParametersResponse>, String> {
+async fn ask(ctx: &Context, member: &Member, request: &ParametersRequest) -> Result<ParametersResponse, NoStatus> {
     let (body, timeout) = (json!(request), if request.proposed.is_some() { TRIAL_TIMEOUT } else { STATUS_TIMEOUT });
-    let response =
-        ctx.call(member, Request { method: Method::POST, path: PARAMETERS_PATH, body: Some(&body), timeout });
-    let response = response.await.map_err(|error| format!("does not respond ({error})"))?;
-    match serde_json::from_slice(&response.body) {
-        Ok(parsed) => Ok(Some(parsed)),
-        Err(_) if response.status == 501 => Ok(None),
-        Err(_) => Err(format!("refused the request with status {}", response.status)),
-    }
+    let request = Request { method: Method::POST, path: PARAMETERS_PATH, body: Some(&body), timeout };
+    post(ctx, member, request, serde_json::from_value).await
 }
 
 /// The members' objections. At least one member must have tried the parameters.
 pub async fn try_parameters(ctx: &mut Context, named: &NamedCluster, after: &Document) -> Vec<String> {
     let before = named.config_in_force();
-    if parameters::all(&before).eq(parameters::all(after)) {
+    let [old, new] = [&before, after].map(|config| value_at(config, "postgresql.recovery_conf"));
+    if old == new && parameters::all(&before).eq(parameters::all(after)) {
         return Vec::new();
     }
     let request = ParametersRequest {
@@ -55,13 +46,13 @@ pub async fn try_parameters(ctx: &mut Context, named: &NamedCluster, after: &Doc
     let (mut objections, mut unchecked) = (BTreeMap::<String, Vec<&str>>::new(), Vec::new());
     for (name, response) in members.keys().zip(responses) {
         match response {
-            Ok(Some(ParametersResponse { unchecked: Some(cause), .. })) => {
+            Ok(ParametersResponse { unchecked: Some(cause), .. }) => {
                 unchecked.push(format!("{name} cannot try a start: {cause}"));
             }
-            Ok(Some(ParametersResponse { warnings, .. })) => {
+            Ok(ParametersResponse { warnings, .. }) => {
                 warnings.into_iter().for_each(|text| objections.entry(text).or_default().push(name.as_str()));
             }
-            Ok(None) => unchecked.push(format!("{name} {OLDER}, which cannot try parameters")),
+            Err(refusal @ NoStatus::Refused(_)) => return vec![format!("{name} {refusal}")],
             Err(cause) => unchecked.push(format!("{name} {cause}, and has not tried the parameters")),
         }
     }
@@ -88,7 +79,7 @@ pub async fn await_applied(ctx: &mut Context, named: &NamedCluster, is_new: bool
         let (mut outcome, mut waiting) = (Outcome::default(), Vec::new());
         let mut down: Vec<_> = now.cluster.lost_members().map(|(name, _)| name).collect();
         for ((name, member), response) in now.cluster.members.iter().zip(responses) {
-            match response.map(|response| response.and_then(|response| Some((response.progress?, response.warnings)))) {
+            match response.map(|response| Some((response.progress?, response.warnings))) {
                 Ok(Some((Progress::Applied { pending_restart, problems }, warnings))) => {
                     outcome.pending_restart.extend(pending_restart);
                     outcome.problems.extend(problems.iter().map(|text| format!("{name}: {text}")));
@@ -96,7 +87,7 @@ pub async fn await_applied(ctx: &mut Context, named: &NamedCluster, is_new: bool
                 }
                 Ok(Some((Progress::Stopped, _))) => down.push(name),
                 Ok(Some((Progress::Applying, _))) => waiting.push(format!("{name} has not applied it")),
-                Ok(None) => {
+                Ok(None) | Err(NoStatus::TooOld) => {
                     let status = ctx.status_of(member).await;
                     // Such a member reads the change in its next HA cycle, and has reloaded by the one after that.
                     let reads = reads.entry(name.clone()).or_default();
@@ -105,7 +96,9 @@ pub async fn await_applied(ctx: &mut Context, named: &NamedCluster, is_new: bool
                     waiting.extend((is_new && reads.len() < 3).then(|| format!("{name} has not read it")));
                     let pending = status.and_then(|status| status.pending_restart).unwrap_or_default();
                     outcome.pending_restart.extend(pending.into_keys());
-                    outcome.warnings.push(format!("{name} {OLDER}, which cannot confirm the configuration"));
+                    outcome
+                        .warnings
+                        .push(format!("{name} {}, which cannot confirm the configuration", NoStatus::TooOld));
                 }
                 Err(cause) => waiting.push(format!("{name} {cause}")),
             }

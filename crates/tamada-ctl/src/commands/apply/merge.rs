@@ -2,16 +2,17 @@
 //! settings stay.
 
 use serde_json::Value;
+use tamada_config::backup_repository::{set_up, url};
 use tamada_config::rows::{self, Kind};
 use tamada_config::schema::{OF_OPERATIONS, SLOT_SECTIONS};
-use tamada_config::{MASK, backup_repository, dynamic, printable_key, value_at};
+use tamada_config::{MASK, dynamic, printable_key, value_at};
 use tamada_model::document::{self, boolean, scalar_text};
-use tamada_model::{Document, units};
+use tamada_model::{Document, ManagedRepository, controlled, units};
 use tamada_pg_client::hba::line;
 
-use super::file::{Declared, below, is_rules, is_slot, lines, masked, parameter};
+use super::effects::{self, ARCHIVING};
+use super::file::{Declared, below, is_maps, is_rules, is_slot, lines, masked, parameter};
 
-const ARCHIVING: [&str; 3] = ["archive_mode", "archive_command", "archive_library"];
 /// What `tamada init` writes for local logins, and for the connections between Citus groups.
 const LOCAL_RULE: &str = "local all all peer";
 const CITUS_RULE: &str = "hostssl all all all scram-sha-256 clientcert=verify-ca";
@@ -19,6 +20,7 @@ const CITUS_RULE: &str = "hostssl all all all scram-sha-256 clientcert=verify-ca
 #[derive(Default)]
 pub struct Merge {
     is_complete: bool,
+    has_repository: bool,
     prunes: bool,
     pub after: Document,
     pub warnings: Vec<String>,
@@ -26,26 +28,47 @@ pub struct Merge {
 }
 
 impl Merge {
-    pub fn new(before: &Document, file: &Declared, prunes: bool) -> Self {
-        let mut merge = Self { is_complete: file.is_complete, prunes, ..Self::default() };
-        merge.after = merge.section(&[], before, &file.settings, file.is_complete);
-        let mut lost: Vec<_> = dynamic::dropped_slots(before, &merge.after)
-            .iter()
-            .map(|name| format!("dropping the slot {name} to redefine it"))
-            .collect();
-        let [old, new] = [before, &merge.after].map(backup_repository::url);
-        lost.extend(
-            old.zip(new).filter(|(old, new)| old != new).map(|(old, _)| format!("leaving the backups in {old}")),
-        );
-        merge.errors.extend(lost.iter().filter(|_| !prunes).map(|loss| format!("{loss} needs --prune")));
-        let [old, new] = [before, &merge.after].map(|config| value_at(config, "backup.pgbackrest.stanza"));
-        if let Some(old) =
-            old.filter(|_| old != new && (new.is_some() || backup_repository::url(&merge.after).is_some()))
-        {
-            let error = format!("backup.pgbackrest.stanza is {old}, and only `tamadactl backups stanza` changes it");
-            merge.errors.push(error);
+    /// The scope and the group name the stanza of a new repository.
+    pub fn new(before: &Document, file: &Declared, prunes: bool, scope: &str, group: Option<i64>) -> Self {
+        let onto = |stored: &Document| {
+            let has_repository = url(&file.settings).is_some();
+            let mut merge = Self { is_complete: file.is_complete, has_repository, prunes, ..Self::default() };
+            merge.after = merge.section(&[], stored, &file.settings, file.is_complete);
+            merge
+        };
+        let mut merge = onto(before);
+        if let Some(repository) = url(&merge.after).filter(|new| Some(new) != url(before).as_ref()) {
+            // The file wins over the defaults of a set-up, as it will in the next run.
+            merge.after = onto(&set_up(&merge.after, scope, group, Some(&repository))).after;
+            for key in effects::placeholders(&merge.after) {
+                merge.errors.push(format!("{key} keeps WAL out of the new repository; remove it"));
+            }
+            if file.is_complete && value_at(&file.settings, "backup.schedule").is_none() {
+                let problem = "is missing beside the new repository; add one, such as {full: 0 1 * * sun}";
+                merge.error(&["backup", "schedule"], problem);
+            }
         }
+        let losses = effects::losses(before, &merge.after);
+        merge.errors.extend(losses.iter().filter(|_| !prunes).map(|loss| format!("{loss} needs --prune")));
+        merge.errors.extend(effects::refusals(before, &merge.after));
+        merge.warnings.extend(dynamic::side_effects(before, &merge.after));
         merge
+    }
+
+    /// The author of a short file may not know what else the cluster has, for example from its adoption.
+    fn note_omitted(&mut self, what: &str) {
+        self.warnings.extend((!self.is_complete).then(|| format!("{what} is removed, because the file omits it")));
+    }
+
+    fn note_omitted_lines(&mut self, path: &[&str], stored: &[String], kept: &[String]) {
+        let kept = normalized(kept);
+        for rule in normalized(stored).iter().filter(|rule| !kept.contains(rule)) {
+            let what = format!("'{}' in {}", line::masked(rule), path.join("."));
+            match is_rules(path) && line::has_secret(rule) && !self.prunes {
+                true => self.errors.push(format!("losing the secret of {what} needs --prune")),
+                false => self.note_omitted(&what),
+            }
+        }
     }
 
     fn error(&mut self, path: &[&str], problem: &str) {
@@ -67,7 +90,9 @@ impl Merge {
                 self.error(&path, "is set twice");
             }
             let value = self.entry(&path, before.get(&key), wanted, is_whole);
-            if value.as_ref() != before.get(&key) && decides_logins(&path) {
+            if value.as_ref() != before.get(&key)
+                && cannot_be_tried(&path, value.as_ref().is_some_and(document::truthy))
+            {
                 self.error(&path, "cannot be tried, and could lock the agents out; use `tamadactl edit-config`");
             }
             match value {
@@ -112,9 +137,10 @@ impl Merge {
             let before = old.and_then(Value::as_object).cloned().unwrap_or_default();
             let after = self.section(path, &before, entries, is_whole);
             return if after == before { old.cloned() } else { Some(after.into()) };
-        } else if let Some(rules) = lines(new).filter(|_| is_rules(path)) {
+        } else if let Some(rules) = lines(new).filter(|_| is_rules(path) || is_maps(path)) {
             let stored = old.and_then(lines).unwrap_or_default();
-            let rules = self.rules(path, &stored, rules);
+            let rules = if is_rules(path) { self.rules(path, &stored, rules) } else { rules };
+            self.note_omitted_lines(path, &stored, &rules);
             return if normalized(&rules) == normalized(&stored) { old.cloned() } else { Some(rules.into()) };
         } else if let (["ignore_slots"], Some(Value::Array(old)), Value::Array(new)) = (path, old, new) {
             let kept = old
@@ -133,10 +159,21 @@ impl Merge {
     /// Returns what stays.
     fn remove(&mut self, path: &[&str], old: &Value, is_omitted: bool) -> Option<Value> {
         let name = parameter(path).unwrap_or_default();
-        let is_basic = name == "password_encryption" || name.starts_with("archive_") || name.starts_with("ssl");
-        let has_secret = !old.is_object() && !is_rules(path) && masked(path, old) != *old;
+        let key = printable_key(&path.join("."));
+        let is_basic = name == "password_encryption"
+            || name.starts_with("archive_")
+            || name.starts_with("ssl")
+            || controlled::find(&name).is_some();
+        let has_secret = match lines(old).filter(|_| is_rules(path)) {
+            Some(rules) => rules.iter().any(|rule| line::has_secret(rule)),
+            None => masked(path, old) != *old,
+        };
         let is_undeclared = matches!(path, ["notify"] | ["backup", "pgbackrest", "stanza"]);
-        if is_omitted && (is_basic && !self.is_complete || has_secret || is_undeclared) {
+        if is_omitted && (is_basic && !self.is_complete || is_undeclared) {
+            return Some(old.clone());
+        }
+        if is_omitted && has_secret && !old.is_object() {
+            self.warnings.push(format!("{key} stays, because it may hold a secret; null removes it"));
             return Some(old.clone());
         }
         let has_protected_keys = match path {
@@ -144,14 +181,19 @@ impl Merge {
             ["postgresql", key] => is_omitted || key.starts_with("parameters"),
             _ => is_omitted && path == ["backup", "pgbackrest"],
         };
-        if let Some(entries) = old.as_object().filter(|_| has_protected_keys) {
+        if let Some(entries) = old.as_object().filter(|_| has_protected_keys || is_omitted && has_secret) {
             let rest = self.section(path, entries, &Document::new(), true);
             return (!rest.is_empty()).then(|| rest.into());
         }
-        let is_backups =
-            path[0] == "backup" && !matches!(path, [_, "schedule", _]) || ARCHIVING.contains(&name.as_str());
+        let is_replaced = self.has_repository && ManagedRepository::is_placeholder(&name, &scalar_text(old));
+        let is_backups = path[0] == "backup" && !matches!(path, [_, "schedule", _])
+            || ARCHIVING.contains(&name.as_str()) && !is_replaced;
         let is_protected = is_slot(path) || path == ["ignore_slots"] || is_backups;
-        (is_protected && self.needs_prune(&path.join("."))).then(|| old.clone())
+        let stays = is_protected && self.needs_prune(&key);
+        if is_omitted && !stays {
+            self.note_omitted(&format!("{key} ({})", scalar_text(old)));
+        }
+        stays.then(|| old.clone())
     }
 
     fn needs_prune(&mut self, what: &str) -> bool {
@@ -187,7 +229,7 @@ impl Merge {
     }
 }
 
-fn normalized(lines: &[String]) -> Vec<String> {
+pub fn normalized(lines: &[String]) -> Vec<String> {
     line::rules(lines).iter().map(|rule| line::normalized(rule)).collect()
 }
 
@@ -195,14 +237,18 @@ fn kind(path: &[&str]) -> Option<Kind> {
     rows::all().find(|row| row.path.split('.').eq(path.iter().copied())).map(|row| row.kind)
 }
 
-/// The members check rules only for their present logins, and in the present file.
-fn decides_logins(path: &[&str]) -> bool {
+/// The members check rules only for their present logins, and parameters with their present files and programs. A
+/// postmaster does not load the libraries of a session.
+fn cannot_be_tried(path: &[&str], is_set: bool) -> bool {
+    let name = parameter(path).unwrap_or_default();
     matches!(path, ["postgresql", "database" | "use_unix_socket" | "use_unix_socket_repl"])
-        || parameter(path).is_some_and(|name| ["hba_file", "ident_file"].contains(&name.as_str()))
+        || matches!(path, ["postgresql", "custom_conf" | "config_base_name" | "bin_dir" | "bin_name"])
+        || ["hba_file", "ident_file"].contains(&name.as_str())
+        || is_set && ["session_preload_libraries", "local_preload_libraries"].contains(&name.as_str())
 }
 
 /// Whether the values are spellings of the same setting.
-fn is_equal(path: &[&str], a: &Value, b: &Value) -> bool {
+pub fn is_equal(path: &[&str], a: &Value, b: &Value) -> bool {
     let unit = if let Some(Kind::Integer(range)) = kind(path) {
         range.unit
     } else {

@@ -20,6 +20,8 @@ postgresql:
     ssl_passphrase_command: echo hunter2
     log_line_prefix: '%r:%u@%d'
     jit: 'on'
+    max_connections: 500
+    wal_level: logical
     work_mem: 1GB
   pg_hba:
   - local all all peer
@@ -29,19 +31,27 @@ postgresql:
 "#;
 
 fn stored() -> Document {
-    yaml::parse(STORED).unwrap().as_object().unwrap().clone()
+    config(STORED)
+}
+
+fn config(text: &str) -> Document {
+    yaml::parse(text).unwrap().as_object().unwrap().clone()
 }
 
 /// The patch that the file causes. A second run must change nothing.
 fn change(text: &str, prunes: bool) -> Result<Value, String> {
+    Ok(backups_setup::difference(&stored(), &merged(&stored(), text, prunes)?.after))
+}
+
+fn merged(stored: &Document, text: &str, prunes: bool) -> Result<Merge, String> {
     let file = file::parse(text)?;
-    let Merge { after, mut errors, .. } = Merge::new(&stored(), &file, prunes);
-    errors.extend(dynamic::new_mistakes(&stored(), &after, "etcd3"));
-    if !errors.is_empty() {
-        return Err(errors.join("\n"));
+    let mut merge = Merge::new(stored, &file, prunes, "main", None);
+    merge.errors.extend(dynamic::new_mistakes(stored, &merge.after, "etcd3"));
+    if !merge.errors.is_empty() {
+        return Err(merge.errors.join("\n"));
     }
-    assert_eq!(Merge::new(&after, &file, prunes).after, after, "{text}");
-    Ok(backups_setup::difference(&stored(), &after))
+    assert_eq!(Merge::new(&merge.after, &file, prunes, "main", None).after, merge.after, "{text}");
+    Ok(merge)
 }
 
 #[test]
@@ -90,8 +100,11 @@ fn slots_and_backups_are_removed_only_by_pruning() {
         assert_eq!(change(text, false), Ok(json!({})), "{text}");
         assert_ne!(change(text, true).unwrap(), json!({}), "{text}");
     }
-    let patch = change("{complete: true, ttl: 30}", false).unwrap().to_string();
-    assert!(["pause", "slots", "backup", "archive", "jwt"].iter().all(|key| !patch.contains(key)), "{patch}");
+    let patch = change("{complete: true, postgresql: {parameters: {wal_level: logical}}}", false).unwrap().to_string();
+    assert!(
+        ["pause", "slots", "backup", "archive", "jwt", "from_patroni", "pg_hba"].iter().all(|key| !patch.contains(key)),
+        "{patch}"
+    );
 }
 
 #[test]
@@ -112,9 +125,78 @@ fn mistakes_are_named() {
         ("postgresql: {parameters: {search_path: [a]}}", "not a single value"),
         ("postgresql: {parameters: {max_connections: 5}}", "failed validation"),
         ("postgresql: {parameters: {a.key: '********'}}", "no stored value"),
+        ("postgresql: {parameters: {wal_level: replica}}", "the slot cdc"),
+        ("{complete: true, ttl: 30}", "the slot cdc"),
+        ("postgresql: {parameters_replica: {session_preload_libraries: a}}", "cannot be tried"),
+        ("postgresql: {bin_name: {postgres: a}}", "cannot be tried"),
+        ("postgresql: {custom_conf: /a}", "cannot be tried"),
+        ("backup: {repository: 's3://key:hunter2@bucket'}", "backup.repository"),
         ("postgresql: {parameters: {hba_file: /a}}", "lock the agents out"),
     ] {
         let error = change(text, false).unwrap_err();
-        assert!(error.contains(expected), "{text}: {error}");
+        assert!(error.contains(expected) && !error.contains("hunter2"), "{text}: {error}");
     }
+}
+
+#[test]
+fn a_value_that_causes_a_loss_needs_pruning() {
+    for text in [
+        "postgresql: {use_slots: false}",
+        "postgresql: {parameters: {archive_command: /bin/true}}",
+        "postgresql: {parameters_primary: {archive_mode: off}}",
+        "postgresql: {pg_hba: [host a a all md5]}",
+        "backup: {schedule: {}}",
+        "backup: {schedule: {verify: 0 4 * * sun}}",
+        "backup: {retention: {full: 1}}",
+        "backup: {retention: {diff: 9}}",
+    ] {
+        assert!(change(text, false).unwrap_err().contains("needs --prune"), "{text}");
+        let errors = Merge::new(&stored(), &file::parse(text).unwrap(), true, "main", None).errors;
+        assert!(errors.is_empty(), "{errors:?}");
+    }
+    change("backup: {retention: {full: 3}}", false).unwrap();
+}
+
+#[test]
+fn what_a_short_file_omits_is_named() {
+    let text = "{backup: null, postgresql: {parameters: {jit: on}, pg_hba: [host a a all md5]}}";
+    let warnings = merged(&stored(), text, true).unwrap().warnings.join("\n");
+    for expected in ["work_mem (1GB) is removed", "'host all all all ldap", "jwt_secret stays", "WAL accumulates"] {
+        assert!(warnings.contains(expected) && !warnings.contains("hunter2"), "{warnings}");
+    }
+}
+
+#[test]
+fn a_new_repository_gets_wal_and_a_schedule() {
+    let before = config("postgresql: {parameters: {archive_mode: off}}");
+    for (rest, expected) in [("complete: true", "backup.schedule"), (file::text(&before).as_str(), "keeps WAL out")] {
+        let error = merged(&before, &format!("backup: {{repository: /r}}\n{rest}"), true).err().unwrap();
+        assert!(error.contains(expected), "{error}");
+    }
+    let after = merged(&before, "backup: {repository: /r}", false).unwrap().after;
+    assert!(effects::placeholders(&after).is_empty() && after["backup"]["schedule"]["full"].is_string());
+    let pruned = config("postgresql: {parameters_replica: {shared_buffers: 1GB}}");
+    assert_eq!(Vec::from_iter(effects::restarts(&after, &pruned)), ["archive_mode", "shared_buffers"]);
+}
+
+#[test]
+fn a_map_that_may_be_in_use_only_grows() {
+    const MAPS: &str = "pg_hba: [local all all peer map=m], pg_ident: [m a b, other a b]";
+    for (before, text, passes) in [
+        (MAPS, "pg_ident: [m a b, m c d]", true),
+        (MAPS, "pg_ident: [other a b]", false),
+        (MAPS, "pg_ident_replica: [m c d]", false),
+        ("pg_hba: [local all all peer map=m]", "pg_ident: [m a b]", false),
+        ("pg_hba: [local all all peer]", MAPS, true),
+        ("pg_ident: [m a b]", "pg_ident: [m c d]", false),
+    ] {
+        let [before, text] = [before, text].map(|keys| format!("postgresql: {{{keys}}}"));
+        assert_eq!(merged(&config(&before), &text, true).is_ok(), passes, "{before} {text}");
+    }
+}
+
+#[test]
+fn a_url_shows_only_its_host() {
+    let shown = ["https://a/", "https://a/b", "https://b@a"].map(|url| file::masked(&["a"], &json!(url)));
+    assert_eq!(shown, ["https://a/", "https://a/********", "https://********"]);
 }

@@ -5,10 +5,11 @@ use std::time::Duration;
 use hyper::Method;
 use serde_json::{Value, json};
 use tamada_config::dynamic;
-use tamada_model::{Cluster, Document, Member};
+use tamada_model::{Cluster, Document, Member, MemberName};
 use tamada_wire::diagnostics::Setting;
 use tamada_wire::parameters::PARAMETERS_PATH;
 
+use crate::commands::apply::is_equal;
 use crate::commands::show_config::effective;
 use crate::context::{Context, Request};
 use crate::members::NamedCluster;
@@ -26,19 +27,28 @@ pub async fn warnings(ctx: &Context, cluster: &Cluster, before: &Document, after
     Some(warnings.map(|warning| format!("{name} would report: {warning}")).collect())
 }
 
-/// The warnings for new values that the leader's own file or variables override.
-pub async fn hidden(ctx: &Context, named: &NamedCluster, before: &Document, after: &Document) -> Vec<String> {
+/// The warnings for new values that the member's own file or variables override.
+pub async fn hidden(
+    ctx: &Context,
+    named: &NamedCluster,
+    name: Option<&MemberName>,
+    before: &Document,
+    after: &Document,
+) -> Vec<String> {
     let new = all(after).filter(|entry| !all(before).any(|old| old == *entry));
-    let keys: Vec<_> = new.map(|(section, name, _)| format!("postgresql.{section}.{name}")).collect();
-    if keys.is_empty() || tamada_leader(&named.cluster).is_none() {
+    let new: Vec<_> = new.map(|(section, name, value)| (format!("postgresql.{section}.{name}"), value)).collect();
+    if new.is_empty() || name.and_then(|name| named.cluster.member(name)).is_none_or(|member| member.agent.is_none()) {
         return Vec::new();
     }
-    let Ok(leader) = effective::fetch(ctx, named, None).await else { return Vec::new() };
-    let local = leader.settings.iter().filter(|setting| ["file", "environment"].contains(&setting.layer.as_str()));
-    let hiding = local.filter(|setting| keys.iter().any(|key| key.eq_ignore_ascii_case(&setting.key)));
+    let Ok(own) = effective::fetch(ctx, named, name.cloned()).await else { return Vec::new() };
+    let local = own.settings.iter().filter(|setting| ["file", "environment"].contains(&setting.layer.as_str()));
+    let hiding = local.filter(|Setting { key, value, .. }| {
+        let path: Vec<_> = key.splitn(3, '.').collect();
+        new.iter().any(|(name, wanted)| name.eq_ignore_ascii_case(key) && !is_equal(&path, wanted, value))
+    });
     let warning = |Setting { key, layer, source, .. }: &Setting| {
         let source = source.as_ref().map(|source| format!(" ({source})")).unwrap_or_default();
-        format!("{} overrides {key} in its {layer}{source}, so the new value has no effect there", leader.member)
+        format!("{} overrides {key} in its {layer}{source}, so the new value has no effect there", own.member)
     };
     hiding.map(warning).collect()
 }

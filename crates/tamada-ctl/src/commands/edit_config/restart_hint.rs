@@ -8,18 +8,22 @@ use tamada_model::document::scalar_text;
 use tamada_model::restart_parameters::{LimitChange, needs_restart};
 use tamada_model::{ChangedValue, Document, controlled};
 
-/// The changed built-in parameters that need a restart.
+/// The built-in parameters that change in any role, and need a restart.
 pub fn names(before: &Document, after: &Document) -> BTreeSet<String> {
-    let (before, after) = (parameters(before), parameters(after));
-    let all = before.keys().chain(after.keys());
-    all.filter(|name| needs_restart(name) && before.get(*name) != after.get(*name)).cloned().collect()
+    let mut names = BTreeSet::new();
+    for role in ["parameters_primary", "parameters_replica", "parameters_standby_leader"] {
+        let [before, after] = [before, after].map(|config| parameters(config, &["parameters", role]));
+        let all = before.keys().chain(after.keys());
+        names.extend(all.filter(|name| needs_restart(name) && before.get(*name) != after.get(*name)).cloned());
+    }
+    names
 }
 
 /// `None` if no built-in parameter that needs a restart has changed. `command` applies the change. The values
 /// of `unapplied` in `before` are not in force.
 pub fn describe(before: &Document, after: &Document, unapplied: &[String], command: &str) -> Option<String> {
     let changed = names(before, after);
-    let (before, after) = (parameters(before), parameters(after));
+    let [before, after] = [before, after].map(|config| parameters(config, &["parameters"]));
     let value = |of: &BTreeMap<String, String>, name: &str| of.get(name).cloned().unwrap_or_default();
     let changes: BTreeMap<&str, ChangedValue> = changed
         .iter()
@@ -47,10 +51,10 @@ pub fn describe(before: &Document, after: &Document, unapplied: &[String], comma
 }
 
 /// The parameters as members use them: with defaults, and without the values that they refuse.
-fn parameters(config: &Document) -> BTreeMap<String, String> {
+fn parameters(config: &Document, sections: &[&str]) -> BTreeMap<String, String> {
     let config = dynamic::in_force(config);
-    let given = config.get("postgresql").and_then(|section| section.get("parameters")).and_then(Value::as_object);
-    let accepted = given.into_iter().flatten().filter_map(|(name, value)| {
+    let given = sections.iter().filter_map(|section| config.get("postgresql")?.get(section).and_then(Value::as_object));
+    let accepted = given.flatten().filter_map(|(name, value)| {
         let value = controlled::find(name).map_or_else(|| Some(value.clone()), |row| row.accept(value))?;
         Some((name.to_lowercase(), value))
     });

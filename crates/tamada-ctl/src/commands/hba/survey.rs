@@ -26,7 +26,7 @@ const LOAD_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Why a member has no status.
 #[derive(Debug, thiserror::Error)]
-enum NoStatus {
+pub enum NoStatus {
     #[error("is down")]
     Down,
     #[error("runs Patroni or an older Tamada")]
@@ -41,9 +41,18 @@ pub struct Survey(BTreeMap<MemberName, Result<HbaStatus, NoStatus>>);
 
 async fn request(ctx: &Context, member: &Member, body: Option<&Value>) -> Result<HbaStatus, NoStatus> {
     let timeout = if body.is_some() { CHECK_TIMEOUT } else { STATUS_TIMEOUT };
-    let response = ctx.call(member, Request { method: Method::POST, path: HBA_PATH, body, timeout }).await;
-    let response = response.map_err(|error| NoStatus::Unreachable(error.to_string()))?;
-    let status = serde_json::from_slice(&response.body).and_then(serde_json::from_value::<HbaStatus>);
+    post(ctx, member, Request { method: Method::POST, path: HBA_PATH, body, timeout }, serde_json::from_value).await
+}
+
+/// Sends a request that only Tamada knows.
+pub async fn post<T>(
+    ctx: &Context,
+    member: &Member,
+    request: Request<'_>,
+    parse: fn(Value) -> serde_json::Result<T>,
+) -> Result<T, NoStatus> {
+    let response = ctx.call(member, request).await.map_err(|error| NoStatus::Unreachable(error.to_string()))?;
+    let status = serde_json::from_slice(&response.body).and_then(parse);
     status.map_err(|_| if response.status == 501 { NoStatus::TooOld } else { NoStatus::Refused(response.status) })
 }
 

@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use super::backups_setup::{archive_wal, directory, leader, sql};
 use super::hosts::Hosts;
+use crate::cluster::wait;
 
 fn apply(hosts: &Hosts, file: &str, options: &str, code: u8) -> Value {
     std::fs::write(hosts.home(2).join("cluster.yml"), file).unwrap();
@@ -11,6 +12,21 @@ fn apply(hosts: &Hosts, file: &str, options: &str, code: u8) -> Value {
     let (object, found) = output.trim().rsplit_once('\n').unwrap();
     assert_eq!(found, code.to_string(), "{file} {options}: {object}");
     serde_json::from_str(object).unwrap()
+}
+
+fn fails(hosts: &Hosts, file: &str, options: &str, changed: bool, expected: &str) {
+    let result = apply(hosts, file, options, 1);
+    assert!(result["changed"] == changed && result["error"].as_str().unwrap().contains(expected), "{result}");
+}
+
+fn a_slot_goes_only_by_pruning(hosts: &Hosts, primary: usize) {
+    let query = "select count(*) from pg_replication_slots where slot_name = 'warehouse'";
+    for (file, options, count) in
+        [("slots: {warehouse: {type: physical}}", "", "1"), ("slots: {}", "", "1"), ("slots: {}", "--prune", "0")]
+    {
+        apply(hosts, file, options, 0);
+        wait("the slots are as declared", || (sql(hosts, primary, query) == count).then_some(()));
+    }
 }
 
 fn refusals_change_nothing(hosts: &Hosts) {
@@ -25,11 +41,15 @@ fn refusals_change_nothing(hosts: &Hosts) {
         ("parameters_primary: {ssl: off}", "lock the agents out"),
         ("pg_hba: [host a a all scram]", "invalid authentication method"),
         ("pg_hba_replica: [host a a all md5]", "lock the agents out"),
+        ("parameters: {shared_buffers: 7TB, huge_pages: on}", "raise vm.nr_hugepages"),
+        ("parameters: {ssl_cert_file: other.crt}", "db2 overrides"),
+        ("recovery_conf: {restore_comand: x}", "not a recovery parameter"),
+        ("recovery_conf: {recovery_min_apply_delay: soon}", "invalid value"),
         ("pg_hba: null", "new members"),
     ] {
-        let result = apply(hosts, &format!("check_timeline: true\npostgresql:\n  {settings}"), "", 1);
-        assert!(result["changed"] == false && result["error"].as_str().unwrap().contains(expected), "{result}");
+        fails(hosts, &format!("check_timeline: true\npostgresql:\n  {settings}"), "", false, expected);
     }
+    fails(hosts, "{check_timeline: true, notify: {webhook: '********'}}", "", false, "no webhook");
     super::refused(hosts, "tamadactl edit-config --force --strict -p shared_buffers=7TB", "Nothing was changed");
     assert_eq!(apply(hosts, &export, "--check --prune --restart", 0)["changed"], false);
 }
@@ -38,13 +58,19 @@ fn refusals_change_nothing(hosts: &Hosts) {
 fn a_file_is_checked_applied_everywhere_and_changes_nothing_the_second_time() {
     Hosts::with_a_past(|mut hosts| {
         refusals_change_nothing(&hosts);
+        hosts.succeeds(0, "tamadactl edit-config --force -p temp_buffers=lots -p 'archive_command=cp %p /absent'");
+        fails(&hosts, "postgresql: {parameters: {work_mem: 7MB, temp_buffers: lots}}", "", false, "invalid value");
         let file = format!(
             "backup: {{repository: {}}}\npostgresql:\n  pg_hba: [hostssl app app all md5]\n  parameters:\n    \
-             shared_preload_libraries: pg_stat_statements\n    pg_stat_statements.max: 200\n",
+             shared_preload_libraries: pg_stat_statements\n    pg_stat_statements.max: 200\n    \
+             archive_command: null\n",
             directory(&hosts, "shared")
         );
         assert!(apply(&hosts, &file, "--check", 3)["diff"].as_str().unwrap().contains("-    work_mem: 7MB"));
-        assert_eq!(apply(&hosts, &file, "", 0)["pending_restart"], json!(["archive_mode", "shared_preload_libraries"]));
+        assert_eq!(
+            apply(&hosts, &file, "--prune", 0)["pending_restart"],
+            json!(["archive_mode", "shared_preload_libraries"])
+        );
         (0..2).for_each(|host| assert_eq!(sql(&hosts, host, "show work_mem"), "4MB"));
         apply(&hosts, &file, "--check", 0);
         apply(&hosts, &file, "--check --restart", 3);
@@ -56,14 +82,16 @@ fn a_file_is_checked_applied_everywhere_and_changes_nothing_the_second_time() {
         let primary = leader(&hosts);
         sql(&hosts, primary, "create table t ()");
         archive_wal(&hosts, primary);
+        a_slot_goes_only_by_pruning(&hosts, primary);
 
         let export = hosts.succeeds(0, "tamadactl export");
         assert!(export.contains("synchronous_mode: quorum") && export.contains("{members}"), "{export}");
         let with = |parameter: &str| export.replace("  parameters:\n", &format!("  parameters:\n    {parameter}\n"));
         sql(&hosts, primary, "alter system set temp_buffers = '9MB'");
-        assert_eq!(apply(&hosts, &with("temp_buffers: 10MB"), "", 1)["changed"], true);
+        fails(&hosts, &with("temp_buffers: 10MB"), "", true, "overridden");
+        fails(&hosts, &with("temp_buffers: 10MB"), "--check", false, "overridden");
         hosts.succeeds(0, "tamadactl pause --wait");
-        assert_eq!(apply(&hosts, &with("shared_buffers: 64MB"), "--restart", 1)["changed"], false);
+        fails(&hosts, &with("shared_buffers: 64MB"), "--restart", false, "paused");
         hosts.cluster.kill_host(1 - primary);
         assert_eq!(apply(&hosts, &with("work_mem: 5MB"), "", 0)["changed"], true);
         assert_eq!(sql(&hosts, primary, "show work_mem"), "5MB");
