@@ -16,6 +16,7 @@ on_control() { try_on_control "$1" || fail "\`$1\` failed: $(last_output)"; }
 playbook() { say "ansible-playbook -i inventory.yml tamada.cluster.$*"; }
 has_changed() { grep -qE ' : ok=.* changed=[1-9]' "$work/printed"; }
 did_not_change() { if has_changed; then fail "It has changed something: $(grep -E '^(TASK|changed)' "$work/printed" | grep -B 1 ^changed)"; fi; }
+changed_by() { awk -v task=": $1]" '/^TASK/ { found = index($0, task) } found && /^changed/ { printf "%s", $2 }' "$work/printed"; }
 boot_ids() { for host in "$@"; do has_booted "$host" >/dev/null && on "$host" 'cat /proc/sys/kernel/random/boot_id'; done; }
 query() { on_control "$(grep '^export PG' $ansible_page); psql -Atc \"$1\"" && cat "$work/printed"; }
 
@@ -68,8 +69,11 @@ deploy_in_one_command() {
 edit_the_file() {
   # To override a default is no finding of doctor, which would stop the patching later.
   sql db1 "alter system set maintenance_work_mem = '99MB'" >/dev/null
-  section 'Change a parameter'
+  on_control "$(commands_under 'Change a parameter' $ansible_page | head -n 2)"
+  has_changed || fail "--check reports no change."
   grep -q '"+.*work_mem: 32MB' "$work/printed" || fail "--diff did not show the change."
+  [ "$(query 'show work_mem')" = 16MB ] || fail "--check has changed the parameter."
+  section 'Change a parameter'
   [ "$(query 'show work_mem')" = 32MB ] || fail "The parameter has not changed."
   on_control "sed -i 's/work_mem/work_mme/' cluster.yml"
   refused work_mme deploy
@@ -88,6 +92,26 @@ never_a_second_cluster() {
   on_control 'mv inventory.yml.kept inventory.yml'
 }
 
+mistaken_addresses() {
+  on_control 'sed -i.kept "s/10.0.0.1}/10.0.0.4}/" inventory.yml'
+  refused 'runs on another machine' deploy
+  on_control 'sed "/db1:/s/0.1}/0.2}/; /db2:/s/0.2}/0.1}/" inventory.yml.kept >inventory.yml'
+  refused 'has the name that the inventory gives it' patch
+  did_not_change
+  on_control 'mv inventory.yml.kept inventory.yml'
+}
+
+# The member still streams, so doctor has no warning.
+lose_ssh_while_patching() {
+  local replica
+  settle db1 1
+  replica=$(other_than "$leader")
+  quietly "$replica" "echo 'APT::Update::Post-Invoke {\"ip route add blackhole 10.0.0.254\";};' >/etc/apt/apt.conf.d/doubt"
+  refused UNREACHABLE patch
+  did_not_change
+  quietly "$replica" 'rm /etc/apt/apt.conf.d/doubt; ip route del 10.0.0.254'
+}
+
 write_until_stopped() {
   local id
   eval "$(grep '^export PG' $ansible_page)"
@@ -98,7 +122,7 @@ write_until_stopped() {
 }
 
 patch_under_writes() {
-  local writer before order
+  local writer before order count
   publish_patch 2
   before=$(boot_ids db1 db2 db3)
   write_until_stopped >"$work/acknowledged" &
@@ -117,14 +141,17 @@ patch_under_writes() {
 
   on_control "$(playbook patch --check)"
   [ "$(boot_ids db1 db2 db3)" = "$before" ] || fail "--check has rebooted a host."
+  expect "$leader" 'dpkg -s patched' 'Version: 1'
+  count=$(wc -l <"$work/acknowledged")
   section 'Patch the hosts'
+  [ "$(changed_by 'Switch over')" = "[$leader]" ] || fail "The leader did not switch over."
   kill "$writer"
-  order=$(awk '/^TASK/ { reboot = /: Reboot]/ } reboot && /^changed/ { printf "%s", $2 }' "$work/printed")
+  order=$(changed_by Reboot)
   [ "$order" = "[$(other_than "$leader")][witness][$leader]" ] || fail "The leader was $leader, and the order $order."
   [ "$(boot_ids db1 db2 db3 | grep -cvxF "$before")" = 3 ] || fail "Not every host was rebooted."
   for host in db1 db2 db3; do expect "$host" 'dpkg -s patched' 'Version: 2'; done
   query 'select value from readings' >"$work/rows"
-  [ -s "$work/acknowledged" ] || fail "The client has committed nothing."
+  [ "$(wc -l <"$work/acknowledged")" -gt $((count + 10)) ] || fail "The client has committed nothing."
   if grep -vxFf "$work/rows" "$work/acknowledged"; then fail "These commits are lost."; fi
   say "  all $(wc -l <"$work/acknowledged") acknowledged commits are there"
 }
@@ -194,13 +221,15 @@ remove_only_when_told() {
   settle db2 2
   on_control "$(playbook deploy "$remove")"
   settle db2 1
+  quietly db2 'tamadactl pooler list >poolers; ! grep app1 poolers'
   on_control "$(playbook deploy "$remove")"
   did_not_change
 }
 
 no_secret_was_shown() {
-  local secret
-  for secret in never-shown 'PRIVATE KEY' $(jq -r '.secrets[]' "$control/.tamada/main/ca/cluster.json"); do
+  local secret secrets
+  secrets=$(jq -er '.secrets[]' "$control/.tamada/main/ca/cluster.json")
+  for secret in never-shown 'PRIVATE KEY' $secrets; do
     if grep -m 1 -F -- "$secret" "$work/all-output"; then fail "Ansible has printed a secret."; fi
   done
   for host in "${hosts[@]}"; do quietly "$host" 'test ! -e /run/tamada-install; ! journalctl | grep never-shown'; done
@@ -223,8 +252,8 @@ with_ansible() {
   say 'tamada_doctor_ignore: [disk-space-low, disk-inodes-low]' |
     tee "$work/control/group_vars"/tamada_{databases,witnesses}.yml >/dev/null
   for step in fresh_hosts check_before_the_first_run deploy_in_one_command edit_the_file never_a_second_cluster \
-    patch_under_writes add_hosts_with_an_interruption replace_a_lost_host secrets_and_host_settings \
-    remove_only_when_told no_secret_was_shown interrupt_a_first_run; do
+    mistaken_addresses lose_ssh_while_patching patch_under_writes add_hosts_with_an_interruption replace_a_lost_host \
+    secrets_and_host_settings remove_only_when_told no_secret_was_shown interrupt_a_first_run; do
     say "[$SECONDS s]   ${step//_/ }"
     "$step"
   done

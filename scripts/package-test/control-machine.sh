@@ -10,7 +10,7 @@ prepare_control_machine() {
   dpkg-deb --extract "$control"/tamada_*.deb "$work/unpacked"
   ssh-keygen -q -t ed25519 -N '' -f "$control/key"
   printf '%s\n' "IdentityFile $control/key" 'IdentityAgent none' 'StrictHostKeyChecking no' 'UserKnownHostsFile /dev/null' \
-    'LogLevel error' >"$control/ssh_config"
+    'LogLevel error' 'ServerAliveInterval 5' >"$control/ssh_config"
   printf '#!/bin/sh\nexec /usr/bin/ssh -F %s "$@"\n' "$control/ssh_config" >"$control/bin/ssh"
   chmod +x "$control/bin/ssh"
   export HOME=$control LC_ALL=C.UTF-8 PYTHONWARNINGS=ignore ANSIBLE_SSH_COMMON_ARGS="-F $control/ssh_config" \

@@ -14,7 +14,8 @@
   hosts: "{{ groups.tamada_patch_first | default([]) + groups.tamada_patch_last | default([]) or '!all' }}"
   become: true
   gather_facts: false
-  any_errors_fatal: true
+  # A failed batch ends the playbook. With `true`, Ansible counts an unreachable host twice, and goes on to the next.
+  any_errors_fatal: false
   serial: 1
   tasks:
     - name: Patch and reboot

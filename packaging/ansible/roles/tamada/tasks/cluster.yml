@@ -1,11 +1,5 @@
 ---
 # Runs on one database host.
-- name: Wait for the members
-  ansible.builtin.import_tasks: members.yml
-  vars:
-    tamada_awaited: '{{ [] if ansible_check_mode else tamada_databases_in_play }}'
-    tamada_attempts: '{{ 3 if ansible_check_mode else tamada_retries }}'
-
 # A cluster's first directories would create an empty database after the loss of all hosts. One that the operator has
 # written for an installed host stays.
 - name: Delete the installed directories from the control machine
@@ -16,12 +10,37 @@
   vars:
     ansible_become: false
     tamada_certificate: '{{ tamada_path }}/{{ item.name }}/host.crt'
+    tamada_generated: '{{ tamada_path }}/{{ item.name }}/tamada.yml'
   diff: false
   loop: '{{ tamada_in_play }}'
   loop_control: {label: '{{ item.name }}'}
   when: >-
-    item in tamada_uninstalled or tamada_certificate is file and
+    item in tamada_uninstalled
+    or tamada_generated is file and lookup('ansible.builtin.file', tamada_generated) is search('(?m)^bootstrap:')
+    and lookup('ansible.builtin.file', tamada_generated) is not search('begins with a restore|  join: ')
+    or tamada_certificate is file and
     lookup('ansible.builtin.file', tamada_certificate, rstrip=false) | checksum in hostvars[item.host].tamada_etc.files | map(attribute='checksum')
+
+- name: Wait for the members
+  ansible.builtin.import_tasks: members.yml
+  vars:
+    tamada_awaited: '{{ [] if ansible_check_mode else tamada_databases_in_play }}'
+    tamada_attempts: '{{ 3 if ansible_check_mode else tamada_retries }}'
+
+- name: Wait for the witnesses
+  ansible.builtin.command: tamadactl store status --format=json
+  changed_when: false
+  register: tamada_store
+  vars:
+    tamada_awaited: "{{ tamada_in_play | selectattr('kind', 'eq', 'witness') | map(attribute='name') }}"
+    tamada_named: "{{ tamada_store.stdout | default('[]', true) | from_json | selectattr('Name', 'defined') }}"
+    tamada_joined: >-
+      {{ tamada_named | selectattr('Role', 'eq', 'Leader') | list
+         + tamada_named | selectattr('Heard', 'defined') | selectattr('Heard', 'number') | selectattr('Heard', 'lt', 3) | list }}
+  until: tamada_awaited is subset(tamada_joined | map(attribute='Name') | list)
+  retries: '{{ tamada_retries }}'
+  delay: '{{ tamada_delay }}'
+  when: tamada_awaited | length > 0 and not ansible_check_mode
 
 - name: Remove the hosts in tamada_remove
   ansible.builtin.include_tasks: remove.yml
@@ -82,4 +101,4 @@
 - name: Show what doctor has found
   ansible.builtin.debug:
     msg: '{{ tamada_findings.stdout_lines + tamada_findings.stderr_lines }}'
-  failed_when: tamada_findings.rc > 1
+  failed_when: tamada_findings.rc > 1 or tamada_findings.stdout == ''

@@ -13,6 +13,7 @@
           {{ ['tamada', 'init', '--strict', '--name', tamada_cluster, '--output', tamada_path] + tamada_init_options
              + tamada_nodes | map(attribute='arguments') | flatten + tamada_vips | map('regex_replace', '^', '--vip=') | list }}
         creates: '{{ tamada_path }}/ca/cluster.json'
+      register: tamada_created
 
     # An added or replaced host never creates a database. A directory that exists is from an interrupted run.
     - name: Write the directories of further hosts
@@ -47,6 +48,7 @@
       ansible.builtin.command:
         argv: "{{ tamada_install + ['--bin-dir', tamada_bin_dir] }}"
         creates: /etc/tamada/tamada.yml
+      register: tamada_report
       when: tamada_host.kind == 'database'
 
     - name: Install a witness or an application host
@@ -59,3 +61,13 @@
       ansible.builtin.file:
         path: /run/tamada-install
         state: absent
+
+- name: Show the warnings and further steps of tamada init
+  ansible.builtin.debug:
+    msg: '{{ tamada_notes }}'
+  vars:
+    tamada_notes: >-
+      {{ (tamada_created.stdout_lines | default([]) + tamada_report.stdout_lines | default([])
+          + tamada_written.results | default([]) | selectattr('stdout', 'defined') | map(attribute='stdout') | map('from_json')
+          | map(attribute='messages') | flatten) | select('match', '(?i)warning|note|hint|first run|then, for') }}
+  when: tamada_notes | length > 0

@@ -9,7 +9,8 @@
       register: tamada_list
       vars:
         tamada_leading: "{{ tamada_members | selectattr('Role', 'search', 'Leader') | selectattr('State', 'in', ['running', 'streaming']) }}"
-        tamada_ready: "{{ (tamada_leading + tamada_members | selectattr('State', 'eq', 'streaming') | list) | map(attribute='Member') }}"
+        tamada_exempt: "{{ tamada_members | selectattr('Tags.nostream', 'defined') | selectattr('Tags.nostream') }}"
+        tamada_ready: "{{ (tamada_leading + tamada_exempt + tamada_members | selectattr('State', 'eq', 'streaming') | list) | map(attribute='Member') }}"
       # Exit code 2 is from a tamadactl that is too old.
       until: >-
         tamada_list.rc == 2 or tamada_list.rc == 0 and tamada_leading | length > 0

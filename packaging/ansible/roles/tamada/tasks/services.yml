@@ -15,8 +15,8 @@
         group: postgres
         mode: '0640'
         validate: >-
-          sh -ec 'both=$(mktemp -d); trap "rm -r $both" EXIT; ln -s /etc/tamada/tamada.yml $both/1.yml; ln -s "$0" $both/2.yml;
-          tamada --validate-config --ignore-listen-port $both' %s
+          sh -ec 'both=$(mktemp -d); trap "rm -r $both" EXIT; cp -rL /etc/tamada/tamada.yml /etc/tamada/tamada.yml.d $both;
+          cp "$0" $both/tamada.yml.d/ansible.yml; tamada --validate-config --ignore-listen-port $both/tamada.yml' %s
       diff: false
       register: tamada_settings_written
 
@@ -35,3 +35,13 @@
     state: "{{ 'reloaded' if tamada_settings_written is changed or tamada_settings_removed is changed else 'started' }}"
     no_block: '{{ tamada_host in tamada_nodes }}'
   loop: '{{ tamada_kinds[tamada_host.kind].units }}'
+  register: tamada_services
+
+# An earlier run may have ended between the write and the reload.
+- name: Reload tamada_host_settings
+  ansible.builtin.systemd_service:
+    name: tamada
+    state: reloaded
+    no_block: true
+  changed_when: false
+  when: tamada_settings_written is not skipped and tamada_settings_written is not changed and tamada_services is not changed

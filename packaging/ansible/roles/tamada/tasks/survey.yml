@@ -40,6 +40,14 @@
   ansible.builtin.set_fact:
     tamada_installed: "{{ ansible_play_hosts | map('extract', hostvars, 'tamada_installed_host') | select }}"
 
+- name: List the running members, whose names are not free
+  ansible.builtin.command: tamadactl list --strict --format=json
+  check_mode: false
+  changed_when: false
+  failed_when: false
+  register: tamada_running
+  when: tamada_uninstalled | length > 0 and tamada_host in tamada_installed_databases[:1]
+
 - name: Check that they agree
   ansible.builtin.fail:
     msg: '{{ tamada_refusal }}'
@@ -52,6 +60,7 @@
   ansible.builtin.debug:
     msg: >-
       Install {{ tamada_host.name }} at {{ tamada_host.address }} as {{ tamada_host.kind }} host of the
-      {{ 'cluster' if tamada_has_record else 'new cluster' }} {{ tamada_cluster }}.
+      {{ 'cluster' if tamada_installed_databases else 'new cluster' }} {{ tamada_cluster }}.
+      {{ '' if tamada_installed_databases else 'Its database will be empty, unless you have run `tamada init --restore` or `--adopt`.' }}
   changed_when: true
   when: not tamada_is_installed
