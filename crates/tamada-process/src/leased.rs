@@ -63,7 +63,8 @@ pub async fn run<L>(
         let mut ended = pin!(async {
             tokio::select! {
                 status = supervisor.wait() => status.map(child::code),
-                () = extending => supervisor.start_kill().map(|()| i32::from(KILLED)),
+                // A slow supervisor is left to finish: without it, nothing would kill the command.
+                () = extending => Ok(i32::from(KILLED)),
             }
         });
         tokio::select! {
