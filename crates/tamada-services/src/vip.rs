@@ -127,7 +127,7 @@ impl Vips {
         }
         let Some(clients) = &mut self.clients else { return };
         let ips: Vec<IpAddr> = config.addresses.iter().map(|address| address.vip.ip()).collect();
-        self.tracked.send_replace(clients.configure(&self.context.runner, &ips));
+        self.tracked.send_replace(clients.configure(&self.context.runner, &ips, &self.programs));
     }
 
     /// Passes a reloaded token to the clients of the replicas' locks. [`update`](Self::update) must follow.

@@ -19,6 +19,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::AbortHandle;
 
 use super::copy::{self, Peers};
+use super::programs::Programs;
 
 pub const NAME: &str = "vip-clients";
 /// How long the owner's work must last for an earlier failure to count as over, and the pause after a failure.
@@ -94,7 +95,7 @@ impl Clients {
     }
 
     /// An address that stays keeps its list.
-    pub fn configure(&mut self, runner: &Runner, ips: &[IpAddr]) -> BTreeMap<IpAddr, Tracked> {
+    pub fn configure(&mut self, runner: &Runner, ips: &[IpAddr], programs: &Programs) -> BTreeMap<IpAddr, Tracked> {
         self.addresses.extract_if(.., |ip, _| !ips.contains(ip)).for_each(|(_, (_, task))| task.abort());
         for ip in ips {
             self.addresses.entry(*ip).or_insert_with(|| {
@@ -105,10 +106,11 @@ impl Clients {
                     self.keeper.status(),
                     self.client.clone(),
                     self.peers.subscribe(),
+                    programs.clone(),
                 );
                 let _on_its_thread = self.runtime.enter();
-                let task = runner.spawn(NAME, state, |(runner, tracked, status, client, peers)| {
-                    Box::pin(follow(runner, tracked, status, client, peers))
+                let task = runner.spawn(NAME, state, |(runner, tracked, status, client, peers, programs)| {
+                    Box::pin(follow(runner, tracked, status, client, peers, programs))
                 });
                 (tracked, task.abort_handle())
             });
@@ -122,12 +124,14 @@ impl Clients {
 }
 
 /// The keeper publishes an address after its first announcement, so the clients' answers already come to this host.
+/// In a cloud they come only when the provider has moved it, and the prompts must not be used up before.
 async fn follow(
     runner: &Runner,
     tracked: &Tracked,
     status: &mut watch::Receiver<Vec<Status>>,
     client: &Client,
     peers: &watch::Receiver<Peers>,
+    programs: &Programs,
 ) {
     let ip = tracked.connections.ip();
     let owns = |all: &Vec<Status>| all.iter().any(|it| it.vip.ip() == ip && it.present && it.wanted == Some(true));
@@ -137,11 +141,18 @@ async fn follow(
         if status.wait_for(owns).await.is_err() {
             return;
         }
+        let work = async {
+            programs.until_routed(ip).await;
+            tokio::select! {
+                biased;
+                () = own(tracked) => {}
+                () = copy::to_all(runner, tracked, client, peers.clone()) => {}
+            }
+        };
         tokio::select! {
             biased;
             () = async { drop(status.wait_for(|all| !owns(all)).await) } => {}
-            () = own(tracked) => {}
-            () = copy::to_all(runner, tracked, client, peers.clone()) => {}
+            () = work => {}
         }
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! Every command runs under the lease, also `release`, which could otherwise take the address from the next leader.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -60,6 +61,16 @@ impl Programs {
 
     pub fn changes(&self) -> watch::Receiver<Option<Result<(), Failure>>> {
         self.outcome.subscribe()
+    }
+
+    /// Waits for a check that passes, if the commands move this address.
+    pub async fn until_routed(&self, ip: IpAddr) {
+        let (mut config, mut outcome) = (self.config.subscribe(), self.changes());
+        let is_other = |config: &Option<VipPrograms>| config.as_ref().is_none_or(|it| it.address.parse() != Ok(ip));
+        tokio::select! {
+            () = async { drop(config.wait_for(is_other).await) } => {}
+            () = async { drop(outcome.wait_for(|outcome| *outcome == Some(Ok(()))).await) } => {}
+        }
     }
 
     /// The future ends when no command runs any more. A failover does not wait for `release`.

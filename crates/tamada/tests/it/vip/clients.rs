@@ -176,6 +176,41 @@ fn a_switchover_ends_the_connections_that_outlast_postgresql() {
     });
 }
 
+#[test]
+fn in_a_cloud_the_resets_wait_until_the_provider_has_moved_the_address() {
+    with_machines(|| {
+        let timing = Timing { ttl: 30, loop_wait: 1, retry_timeout: 5 };
+        let (mut cluster, owners) = configured_cluster(DcsKind::Embedded { witnesses: 1 }, 2, timing);
+        let routes = [0, 1].map(|member| cluster.base.join(format!("routed-to-{member}")));
+        for (member, route) in routes.iter().enumerate() {
+            let commands = format!("claim: 'true', check: test -e {}, check_interval: 1", route.display());
+            configure(&cluster, member, &format!("{SECTION}  programs: {{address: {V4}, {commands}}}\n"));
+            start(&mut cluster, member);
+        }
+        let old = cluster.wait_for_cluster(1);
+        let new = 1 - old;
+        std::fs::write(&routes[old], "").unwrap();
+        let _listener = listen(cluster.testbed.machine(old));
+        let [routed, announced] = [V4, V6].map(|ip| {
+            wait_until_served(&cluster, ip, old);
+            let stream = connect(cluster.client_machine(), ip);
+            wait_until_listed(&cluster, new, ip, 1);
+            stream
+        });
+
+        wait("it switches over", || cluster.start_switchover(old, new).recv().unwrap().filter(|it| it.0 == 200));
+        owners.wait_for(V4, Some(new));
+        wait_for_reset(announced);
+        wait("doctor has the failure", || cluster.ctl(new, &["doctor"]).0.find("vip-failed"));
+        let metric = |name| wait(name, || sample(&cluster.get(new, "/metrics")?.1, name, V4));
+        assert_eq!(["tamada_vip_up", "tamada_vip_error", "tamada_vip_resets_total"].map(metric), [0, 1, 0]);
+
+        std::fs::rename(&routes[old], &routes[new]).unwrap();
+        wait_for_reset(routed);
+        assert_eq!(["tamada_vip_up", "tamada_vip_error"].map(metric), [1, 0]);
+    });
+}
+
 /// What `ufw` and `firewalld` do on a client's host.
 const FIREWALL: &str = "add table inet t; add chain inet t input { type filter hook input priority 0; }; \
                         add rule inet t input ct state invalid drop";
