@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use tamada_config::restored::{self, Former, Restored, Source};
-use tamada_config::{Layers, backup_repository, format_errors};
+use tamada_config::{Layers, VipConfig, backup_repository, format_errors};
 use tamada_model::{
     Catalog, CatalogDepth, Lsn, RecoveryTarget, RestorePlan, RestoreRequest, StoppedRecovery, Uncovered,
 };
@@ -15,11 +15,12 @@ use tamada_net::clock;
 use tamada_postgres::{BackedUpSettings, PgBackRest, PgError, PlannedRestore, Postgres, RecordReader};
 use tamada_wire::events::one_line;
 use tamada_wire::stanza::ClusterRecord;
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, lookup_host};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+const DNS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The first configuration, for the agent's main loop, which answers whether that is in force.
 pub type Handover = (Restored, oneshot::Sender<bool>);
@@ -111,11 +112,10 @@ impl Planner {
 
     /// This cluster has no leader yet, so a server on its virtual IP is another cluster's.
     async fn check_addresses(&self, layers: &Layers) -> Result<(), StoppedRecovery> {
-        for address in layers.checked.vip.addresses.iter().filter(|_| self.taken_address.get().is_none()) {
-            let address = SocketAddr::new(address.vip.ip(), layers.checked.postgres.port);
-            if let Ok(Ok(_)) = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
-                self.taken_address.get_or_init(|| address);
-            }
+        if self.taken_address.get().is_none()
+            && let Some(address) = answering(&layers.checked.vip, layers.checked.postgres.port).await
+        {
+            self.taken_address.get_or_init(|| address);
         }
         self.taken_address.get().map_or(Ok(()), |address| {
             Err(stopped(
@@ -125,6 +125,22 @@ impl Planner {
             ))
         })
     }
+}
+
+/// The first address of the section that accepts a connection.
+async fn answering(vip: &VipConfig, port: u16) -> Option<SocketAddr> {
+    let mut addresses: Vec<_> = vip.addresses.iter().map(|address| SocketAddr::new(address.vip.ip(), port)).collect();
+    if let Some(programs) = &vip.programs
+        && let Ok(Ok(resolved)) = timeout(DNS_TIMEOUT, lookup_host((programs.address.as_str(), port))).await
+    {
+        addresses.extend(resolved);
+    }
+    for address in addresses {
+        if let Ok(Ok(_)) = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
+            return Some(address);
+        }
+    }
+    None
 }
 
 async fn records(reader: &PgBackRest) -> Result<Vec<ClusterRecord>, PgError> {
@@ -235,5 +251,32 @@ impl Attempt<'_> {
         let target = RecoveryTarget::Lsn(Lsn::new(end.lsn.bytes().saturating_sub(1)));
         let request = RestoreRequest { target, set: None, timeline: Some(newest) };
         catalog.cover(&request, None, now).map(|coverage| coverage.plan).map_err(uncovered)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use tamada_config::VipPrograms;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_server_on_the_address_of_the_programs_is_found() {
+        let server = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = server.local_addr().unwrap();
+        let programs = VipPrograms {
+            address: address.ip().to_string(),
+            claim: String::new(),
+            check: String::new(),
+            release: None,
+            environment: BTreeMap::new(),
+            from_files: Vec::new(),
+            check_interval: Duration::ZERO,
+            timeout: Duration::ZERO,
+        };
+        let vip = VipConfig { programs: Some(programs), ..VipConfig::default() };
+        assert_eq!(answering(&vip, address.port()).await, Some(address));
     }
 }
