@@ -8,9 +8,9 @@ use tamada_model::{Document, PostgresConfig};
 use tamada_vip::{Announcements, VirtualIp};
 
 use super::required::error_at;
-use super::vip_programs::{VipPrograms, programs};
+use super::vip_programs::{self, VipPrograms, normalized, programs};
 use super::{dcs, raft};
-use crate::address::{split, unbracket};
+use crate::address::split;
 use crate::error::ValidationError;
 use crate::local::LocalConfig;
 use crate::nearest::nearest;
@@ -57,7 +57,17 @@ impl VipRole {
 }
 
 pub fn errors(local: &LocalConfig, effective: &Document) -> Vec<ValidationError> {
-    addresses(effective).1.into_iter().map(|problem| error_at(local, key!("vip.addresses"), problem)).collect()
+    let (valid, problems) = addresses(effective);
+    let of_programs = vip_programs::address(effective).and_then(|address| {
+        if valid.iter().any(|entry| entry.role != VipRole::Primary && address.parse() == Ok(entry.vip.ip())) {
+            return Some(format!(
+                "{address} has `role: replica` in vip.addresses, but only the leader runs the commands"
+            ));
+        }
+        other_use(&address, effective)
+    });
+    let errors = problems.into_iter().map(|problem| error_at(local, key!("vip.addresses"), problem));
+    errors.chain(of_programs.map(|problem| error_at(local, key!("vip.programs.address"), problem))).collect()
 }
 
 pub fn vip(
@@ -156,19 +166,24 @@ fn conflict(ip: IpAddr, earlier: &[VipAddress], effective: &Document) -> Option<
     if earlier.iter().any(|other| other.vip.ip() == ip) {
         return Some(format!("{ip} is listed twice"));
     }
-    let is_ip = |host: &str| unbracket(host).parse() == Ok(ip);
-    let names_ip = |path: &&str| is_ip(split(&text(effective, path).unwrap_or_default()).0);
+    other_use(&ip.to_string(), effective)
+}
+
+/// Why this normalized IP address or DNS name must stay where it is.
+fn other_use(address: &str, effective: &Document) -> Option<String> {
+    let is_same = |host: &str| normalized(host) == address;
+    let names_it = |path: &&str| is_same(split(&text(effective, path).unwrap_or_default()).0);
     let dcs = dcs::dcs_config(effective, &crate::Environment::default());
-    let problem = if let Some(path) = OWN_ADDRESSES.into_iter().find(names_ip) {
+    let problem = if let Some(path) = OWN_ADDRESSES.into_iter().find(names_it) {
         format!("this member's own address ({path}), and would be removed from it")
-    } else if raft::partners(effective).iter().any(|partner| is_ip(split(partner).0)) {
+    } else if raft::partners(effective).iter().any(|partner| is_same(split(partner).0)) {
         "the address of a voter (raft.partner_addrs)".to_owned()
-    } else if dcs::dcs_servers(&dcs).iter().any(|(host, _)| is_ip(host)) {
+    } else if dcs::dcs_servers(&dcs).iter().any(|(host, _)| is_same(host)) {
         format!("the address of a DCS node (section {})", dcs.section())
     } else {
         return None;
     };
-    Some(format!("{ip} is {problem}; choose an unused address"))
+    Some(format!("{address} is {problem}; choose an unused address"))
 }
 
 #[cfg(test)]

@@ -73,7 +73,7 @@ pub fn programs(local: &LocalConfig, effective: &Document, postgres: &PostgresCo
     })
 }
 
-fn address(effective: &Document) -> Option<String> {
+pub fn address(effective: &Document) -> Option<String> {
     let address = normalized(&text(effective, ADDRESS)?);
     let is_label =
         |label: &str| !label.is_empty() && label.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c));
@@ -81,7 +81,7 @@ fn address(effective: &Document) -> Option<String> {
     (is_name || address.parse::<IpAddr>().is_ok()).then_some(address)
 }
 
-fn normalized(host: &str) -> String {
+pub fn normalized(host: &str) -> String {
     unbracket(host)
         .parse()
         .map_or_else(|_| host.trim_end_matches('.').to_ascii_lowercase(), |ip: IpAddr| ip.to_string())

@@ -26,5 +26,6 @@ mod secret_files;
 mod sections;
 mod settings;
 mod validator;
+mod vip_programs;
 mod yaml;
 mod yaml_forms;
