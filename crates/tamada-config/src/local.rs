@@ -185,7 +185,10 @@ fn from_path(path: &Path, environment: Environment) -> Result<LocalConfig, LoadE
     let mut errors = Vec::new();
     for file in files_of(path).map_err(one)? {
         match read_file(&file, &mut budget) {
-            Ok(settings) => all.overlay(settings),
+            Ok(Some(settings)) => all.overlay(settings),
+            // A drop-in may be commented out, or come from a template that has nothing for this host.
+            Ok(None) if file != path && path.is_file() => {}
+            Ok(None) => errors.push(file_error(&file, format!("invalid config file {}: it is empty", file.display()))),
             Err(error) => errors.push(error),
         }
         if budget.is_exhausted() {
@@ -230,14 +233,13 @@ fn file_error(path: &Path, problem: String) -> ValidationError {
     ValidationError { path: String::new(), location: Some(whole_file(path)), problem }
 }
 
-fn read_file(file: &Path, budget: &mut Budget) -> Result<Settings, ValidationError> {
+fn read_file(file: &Path, budget: &mut Budget) -> Result<Option<Settings>, ValidationError> {
     tamada_net::privilege::note_settings_from(file);
     let text = std::fs::File::open(file).map_err(yaml::ReadError::from).and_then(|file| budget.read_text(file));
     let text = text.map_err(|error| file_error(file, error.to_string()))?;
     let shared = Arc::new(file.to_owned());
     let location = |line| Location::File { file: shared.clone(), line };
-    read_document(&text, &location, budget)?
-        .ok_or_else(|| file_error(file, format!("invalid config file {}: it is empty", file.display())))
+    read_document(&text, &location, budget)
 }
 
 /// `None` if the document is empty.

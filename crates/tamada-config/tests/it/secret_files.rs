@@ -1,5 +1,6 @@
 //! Secrets from files: their content, their precedence, reloads, and which program needs which.
 
+use tamada_config::secrets::{Entry, Name, Secrets};
 use tamada_config::{Layers, LocalConfig, check, check_for_ctl, check_for_voter, check_running, format_errors, load};
 use tamada_model::Document;
 
@@ -75,4 +76,28 @@ fn a_missing_file_stops_only_the_programs_that_need_it() {
     assert!(check_for_ctl(&local, None).is_ok() && check_for_voter(&local).is_ok());
     assert!(errors(&dir, &local).contains("restapi.authentication.password_file: cannot use secret: No such file"));
     assert!(check(&loaded(&dir, text, &[("PATRONI_RESTAPI_PASSWORD", "p")]), None).is_ok());
+}
+
+#[test]
+fn a_reload_warns_of_a_new_value_that_a_rotated_password_overrides() {
+    let dir = TempDir::new();
+    dir.file("secret", "first");
+    let text = "postgresql: {authentication: {superuser: {password_file: $CREDENTIALS_DIRECTORY/secret}}}";
+    let (local, mut secrets) = (loaded(&dir, text, &[]), Secrets::default());
+    secrets.add(Name::Superuser, Entry::new(Name::Superuser, 1, "s", "rotated"));
+    let rotated = local.with_secrets(secrets);
+    let warns = |local: &LocalConfig| {
+        let warnings = check(&local.reload().unwrap().unwrap(), None).unwrap().warnings;
+        warnings.iter().any(|warning| warning.contains("superuser.password_file has a new value"))
+    };
+    assert!(!warns(&rotated));
+    dir.file("secret", "second");
+    assert!(warns(&rotated) && !warns(&local));
+}
+
+#[test]
+fn an_empty_drop_in_changes_nothing() {
+    for text in ["", "---\n# etcd3: {password: other}\n"] {
+        assert_eq!(loaded(&TempDir::new(), text, &[]).document()["etcd3"]["password"], "main");
+    }
 }
