@@ -50,6 +50,12 @@ struct Change {
 #[derive(Default)]
 pub struct Tracker(BTreeMap<Condition, Change>);
 
+/// A loss needs no confirmation, and each is a new one. A logical slot stays lost until the operator replaces it,
+/// whereas the agent replaces a physical one.
+pub(super) fn is_loss(code: Code, severity: Severity) -> bool {
+    (code, severity) == (Code::SlotLost, Severity::Critical)
+}
+
 impl Tracker {
     pub fn is_confirming(&self) -> bool {
         self.0.values().any(|change| change.confirmations > 0)
@@ -73,8 +79,7 @@ impl Tracker {
             let needed = match to {
                 None => CHECKUPS_TO_END,
                 Some(_) if condition.code.watch() == Some(Watch::AtOnce) => 1,
-                // A lost logical slot stays lost, whereas the agent replaces a physical one.
-                Some(Severity::Critical) if condition.code == Code::SlotLost => 1,
+                Some(severity) if is_loss(condition.code, severity) => 1,
                 Some(_) => CHECKUPS_TO_BEGIN,
             };
             if confirmations < needed {

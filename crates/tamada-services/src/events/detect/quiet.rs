@@ -1,7 +1,7 @@
 //! What keeps the number of messages down: the operator's silences, and the late end of a condition that recurs.
 
-use tamada_model::{Code, rough_duration};
-use tamada_wire::events::{Event, EventList, Kind, Severity};
+use tamada_model::rough_duration;
+use tamada_wire::events::{Event, EventList, Kind};
 
 use super::conditions::MAINTENANCE;
 use super::{Input, id};
@@ -22,8 +22,7 @@ const MAY_FLAP: [Kind; 9] = [
 /// Whether the same thing has happened shortly before this event, under the same leader. A finding has already outlasted
 /// short gaps, so one earlier time is enough.
 pub fn recurs(list: &EventList, event: &Event) -> bool {
-    // A logical slot stays lost until the operator replaces it, so each loss is a new one.
-    let is_loss = event.kind == Kind::Finding(Code::SlotLost) && event.severity() == Severity::Critical;
+    let is_loss = matches!(event.kind, Kind::Finding(code) if super::findings::is_loss(code, event.severity()));
     if is_loss || event.finding.is_none() && !MAY_FLAP.contains(&event.kind) {
         return false;
     }
