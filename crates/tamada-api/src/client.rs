@@ -31,6 +31,8 @@ use crate::tls::client_options;
 pub struct Client {
     state: Arc<Mutex<State>>,
     is_agent: bool,
+    /// See [`Client::session`].
+    session: Option<Arc<Pool>>,
     polls: Arc<Mutex<peers::LoggedPolls>>,
 }
 
@@ -72,7 +74,7 @@ impl Client {
     fn build(config: &CtlConfig, is_agent: bool) -> Self {
         let tls = Reloading::lazy(client_options(config, is_agent));
         let state = State { authentication: config.authentication.clone(), tls, pool: Arc::default() };
-        Self { state: Arc::new(Mutex::new(state)), is_agent, polls: Arc::default() }
+        Self { state: Arc::new(Mutex::new(state)), is_agent, session: None, polls: Arc::default() }
     }
 
     /// Replaces the credentials and certificates of this client and all its clones.
@@ -83,6 +85,12 @@ impl Client {
         if *state.tls.options() != options {
             (state.tls, state.pool) = (Reloading::lazy(options), Arc::default());
         }
+    }
+
+    /// A client whose requests share their connections until it is dropped. They must change nothing, because one may
+    /// be sent twice.
+    pub fn session(&self) -> Self {
+        Self { session: Some(Arc::default()), ..self.clone() }
     }
 
     pub async fn get(&self, url: &str, timeout: Duration) -> Result<Response, CallError> {
@@ -111,7 +119,11 @@ impl Client {
             headers.insert(AUTHORIZATION, value);
         }
         let body = call.body.unwrap_or_default().into();
-        http::send(Request { method: call.method, url: call.url, headers, body }, &tls, timeout).await
+        let request = Request { method: call.method, url: call.url, headers, body };
+        match &self.session {
+            Some(pool) => http::poll(request, &tls, pool, timeout).await,
+            None => http::send(request, &tls, timeout).await,
+        }
     }
 }
 

@@ -38,7 +38,7 @@ mod tls;
 
 use std::fmt;
 use std::num::NonZeroU32;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use ring::pbkdf2;
@@ -127,8 +127,12 @@ impl Password {
     /// The key that is used when there is no password.
     const NONE: [u8; 32] = [0; 32];
 
+    /// Shares the key of the last password with this text, because an agent's checks create a client every minute.
     pub fn new(text: impl Into<String>) -> Self {
-        Self(Arc::new(Secret { text: text.into(), key: OnceLock::new() }))
+        static LAST: Mutex<Option<Password>> = Mutex::new(None);
+        let (text, mut last) = (text.into(), crate::disk::locked(&LAST));
+        last.take_if(|last| last.0.text != text);
+        last.get_or_insert_with(|| Self(Arc::new(Secret { text, key: OnceLock::new() }))).clone()
     }
 
     fn key(&self) -> &[u8; 32] {

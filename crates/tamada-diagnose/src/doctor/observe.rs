@@ -287,6 +287,7 @@ async fn member(
     age: TrialAge,
     known: Option<&Result<Repository, String>>,
 ) -> MemberFacts {
+    let client = &client.session();
     let (facts, responds) = member_status(client, name, key).await;
     let diagnostics = match responds {
         true => diagnose(client, name, key, age).await,

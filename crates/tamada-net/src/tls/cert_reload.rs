@@ -114,7 +114,7 @@ impl<T: FromFiles> Shared<T> {
 
 /// Hashes the content, because a renewal may keep size and modification time (`cp -p`). A directory counts by its
 /// modification time.
-fn fingerprint(files: &[&Path]) -> u64 {
+pub(super) fn fingerprint(files: &[&Path]) -> u64 {
     let mut hasher = DefaultHasher::new();
     for path in files {
         match fs::read(path) {

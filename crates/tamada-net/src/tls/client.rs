@@ -3,7 +3,7 @@
 use std::fmt;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use openssl::ssl::{Ssl, SslContext, SslContextBuilder, SslFiletype, SslMethod, SslVerifyMode};
 use openssl::x509::store::X509Lookup;
@@ -11,11 +11,12 @@ use openssl::x509::verify::X509VerifyFlags;
 use tamada_model::{Secret, TlsFiles};
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::cert_reload::FromFiles;
+use super::cert_reload::{FromFiles, fingerprint};
 use super::context::{self, Identity, PemIdentity, TlsVersion};
 use super::error::{HandshakeError, LoadError};
 use super::stream::TlsStream;
 use super::{host_name, own_certificate};
+use crate::locked;
 
 /// How much of the server's certificate is checked.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -108,6 +109,20 @@ impl TlsClient {
             builder.set_alpn_protos(&[&[protocol.len() as u8], protocol.as_bytes()].concat())?;
         }
         Ok(Self { context: builder.build(), options: Arc::new(options.clone()) })
+    }
+
+    /// Like [`Self::load`], but repeats its last result for the same options and contents. Parsing the files costs as
+    /// much as a handshake.
+    pub fn load_or_reuse(options: &ClientOptions) -> Result<Self, LoadError> {
+        static LAST: Mutex<Option<(u64, TlsClient)>> = Mutex::new(None);
+        // The fingerprint does not cover the contents of these.
+        if options.crl_dir.is_some() || options.verify != Verify::None && options.roots == Roots::System {
+            return Self::load(options);
+        }
+        let contents = fingerprint(&Self::files(options));
+        let last = locked(&LAST).clone().filter(|(loaded, client)| *loaded == contents && *client.options == *options);
+        let client = last.map_or_else(|| Self::load(options), |(_, client)| Ok(client))?;
+        Ok(locked(&LAST).insert((contents, client)).1.clone())
     }
 
     /// Performs the handshake. `host` is a name or an IP address without brackets. The caller sets the timeout.

@@ -41,7 +41,7 @@ pub(super) fn load(options: &SslOptions, mode: SslMode) -> Result<TlsClient, Tls
         Some(_) => Verify::Chain,
     };
     let (crl_file, crl_dir) = revocation_lists(options, verify);
-    Ok(TlsClient::load(&ClientOptions {
+    Ok(TlsClient::load_or_reuse(&ClientOptions {
         verify,
         roots: roots.unwrap_or_default(),
         identity: identity(options)?,
