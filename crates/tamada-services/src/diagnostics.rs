@@ -4,6 +4,7 @@
 //! diagnostics, so one collection runs at a time, and requests that arrive meanwhile share its result.
 
 mod backup_trial;
+mod cache;
 mod exposure;
 mod growth;
 mod hba;
@@ -14,7 +15,7 @@ mod routing;
 mod trials;
 mod volumes;
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -22,20 +23,21 @@ use serde_json::json;
 use tamada_api::client::Client;
 use tamada_api::server::Inquiry;
 use tamada_config::Layers;
-use tamada_model::{Member, MemberName, Mono, PostgresConfig, Report, Unverified};
+use tamada_model::{Member, MemberName, PostgresConfig, Report, Unverified};
 use tamada_net::clock;
 use tamada_pgbouncer::PgBouncers;
-use tamada_postgres::{PgError, Postgres, Upkeep};
+use tamada_postgres::{PgError, Postgres};
 use tamada_process::runner::Runner;
 use tamada_wire::backup_tasks::{BackupTasks, Task};
 use tamada_wire::diagnostics::{
-    Diagnostics, Host, LoginProblem, Peer, SecretsStatus, Server, ServiceStatus, Setting, Settings, Slot,
+    Diagnostics, HbaRule, Host, LoginProblem, Peer, SecretsStatus, Server, ServiceStatus, Setting, Settings,
 };
 use tamada_wire::events::{Event, EventList, Kind};
 use tokio::net::TcpStream;
 use tokio::sync::{Mutex, watch};
 use tokio::time::timeout;
 
+use self::cache::Cache;
 use crate::Context;
 use crate::equivalence::Comparisons;
 
@@ -48,6 +50,9 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 const TIMED_OUT: &str = "no response within 2 s";
 /// A result is reused for this long, so that a loop of requests cannot keep PostgreSQL and the other members busy.
 const REUSE: Duration = Duration::from_secs(1);
+const REUSE_STABLE: Duration = Duration::from_secs(5 * 60);
+
+type ReadRules = (Weak<Layers>, Result<Vec<HbaRule>, String>);
 
 /// Finds Debian's clusters that endanger this member's data. `tamada init` knows them, which is in a higher layer.
 pub type DebianClusters = fn(&PostgresConfig) -> Vec<String>;
@@ -69,8 +74,9 @@ pub struct Collector {
     consoles: routing::Consoles,
     /// Held during a query, so that the diagnostics leave the other reserved connection slots to the operator.
     session: Mutex<()>,
-    /// The last collection, and when it ended.
-    last: Mutex<Option<(Mono, Diagnostics)>>,
+    peers: Cache<Vec<Peer>>,
+    hba_rules: Cache<ReadRules>,
+    last: Cache<Diagnostics>,
 }
 
 impl Collector {
@@ -99,7 +105,9 @@ impl Collector {
             problems,
             consoles: routing::Consoles::new(pgbouncers),
             session: Mutex::default(),
-            last: Mutex::default(),
+            peers: Cache::default(),
+            hba_rules: Cache::default(),
+            last: Cache::default(),
         }
     }
 
@@ -119,11 +127,11 @@ impl Collector {
                     let trials = self.trials.results(&self.postgres, &layers, report, fresh);
                     let bypasses = routing::bypasses(&self.postgres, &layers.checked, report, None);
                     let (hba_rules, bypasses, trials) =
-                        tokio::join!(self.in_turn(self.postgres.hba_rules()), bypasses, trials);
+                        tokio::join!(self.hba_rules(&layers, inquiry), bypasses, trials);
                     Some(exposure::restricted(
                         &layers,
                         report,
-                        hba_rules.map(routing::hba_rules),
+                        hba_rules,
                         bypasses,
                         trials,
                         self.rejected_reload.borrow().clone(),
@@ -137,7 +145,8 @@ impl Collector {
             self.postgres.login_obstacle(fresh),
             self.equivalence.get(fresh),
             restricted,
-            self.collect_or_reuse(&layers, report, received.mono, fresh)
+            self.last
+                .get(|_| if fresh { Duration::ZERO } else { REUSE }, Box::pin(self.collect(&layers, report, inquiry)))
         );
         collected.login = login.map(|(obstacle, detail)| LoginProblem { obstacle, detail });
         collected.equivalence = Some(equivalence);
@@ -153,34 +162,20 @@ impl Collector {
         json!(Diagnostics { received_at: received.wall, sent_at: clock::now().wall, restricted, ..collected })
     }
 
-    /// A `fresh` request shares only a collection that is under way: waiting for a second one could exceed its deadline.
-    async fn collect_or_reuse(
-        &self,
-        layers: &Arc<Layers>,
-        report: &Report,
-        received: Mono,
-        fresh: bool,
-    ) -> Diagnostics {
-        let reuse = if fresh { Duration::ZERO } else { REUSE };
-        let mut last = self.last.lock().await;
-        match last.as_ref().filter(|(ended, _)| *ended + reuse > received) {
-            Some((_, collected)) => collected.clone(),
-            None => {
-                let (mut collected, preconditions) =
-                    tokio::join!(self.collect(layers, report), self.preconditions.read(&layers.checked, fresh));
-                collected.preconditions = Some(preconditions);
-                *last = Some((clock::now().mono, collected.clone()));
-                collected
-            }
-        }
-    }
-
-    async fn collect(&self, layers: &Arc<Layers>, report: &Report) -> Diagnostics {
+    async fn collect(&self, layers: &Arc<Layers>, report: &Report, inquiry: Inquiry) -> Diagnostics {
         let now = clock::now();
         let members = report.cluster.iter().flat_map(|cluster| &cluster.members);
-        let peers = members.filter(|(name, _)| **name != report.name).map(|(name, member)| self.reach(name, member));
+        let others: Vec<_> = members.filter(|(name, _)| **name != report.name).collect();
+        let reuse = |peers: &Vec<Peer>| {
+            let reached = peers.iter().filter(|peer| peer.rest_error.is_none() && peer.postgres_error.is_none());
+            let reached = reached.map(|peer| peer.member.as_str());
+            stable_for(inquiry, peers.len() == others.len() && reached.eq(others.iter().map(|(name, _)| name.as_str())))
+        };
+        let peers = self.peers.get(reuse, join_all(others.iter().map(|(name, member)| self.reach(name, member))));
+        let preconditions = self.preconditions.read(&layers.checked, inquiry == Inquiry::FreshDiagnostics);
         let routing = routing::collect(&self.problems, &layers.checked, report);
-        let (peers, (server, mut host), routing) = tokio::join!(join_all(peers), self.local(), routing);
+        let (peers, (server, mut host), routing, preconditions) =
+            tokio::join!(peers, self.local(), routing, preconditions);
         if let Ok(host) = &mut host {
             self.add_growth(host, server.as_ref().ok(), report).await;
         }
@@ -204,25 +199,29 @@ impl Collector {
             server,
             host,
             routing: Some(routing),
-            preconditions: None,
+            preconditions: Some(preconditions),
             restricted: None,
         }
     }
 
-    /// A backup and a verification end by themselves, so the samples start over after them. A clone is not sampled.
+    /// A backup and a verification end by themselves, so their time is left out. A clone is not sampled.
     async fn add_growth(&self, host: &mut Host, server: Option<&Server>, report: &Report) {
         let runs_task = report.cluster.as_ref().map(|cluster| BackupTasks::of(cluster)).is_some_and(|tasks| {
             Task::ALL
                 .into_iter()
                 .any(|task| tasks[task].running.as_ref().is_some_and(|run| run.member.as_str() == report.name.as_str()))
         });
-        let mut samples = self.samples.lock().await;
-        if runs_task {
-            *samples = growth::Samples::default();
-        } else if let Some(server) = server {
+        if let Some(server) = server {
             let usual_wal_bytes = server.max_wal_bytes + server.wal_keep_bytes.unwrap_or(0);
-            samples.record(clock::mono(), &mut host.volumes, usual_wal_bytes);
+            self.samples.lock().await.record(clock::mono(), &mut host.volumes, usual_wal_bytes, runs_task);
         }
+    }
+
+    /// A new configuration may have new rules.
+    async fn hba_rules(&self, layers: &Arc<Layers>, inquiry: Inquiry) -> Result<Vec<HbaRule>, String> {
+        let layers = Arc::downgrade(layers);
+        let reuse = |(read_with, rules): &ReadRules| stable_for(inquiry, rules.is_ok() && read_with.ptr_eq(&layers));
+        self.hba_rules.get(reuse, async { (layers.clone(), self.in_turn(self.postgres.hba_rules()).await) }).await.1
     }
 
     /// What this member's PostgreSQL and its host's files show.
@@ -231,7 +230,7 @@ impl Collector {
         let upkeep = self.in_turn(self.postgres.upkeep()).await;
         let tls_files = upkeep.as_ref().map(|upkeep| upkeep.tls_files.clone()).unwrap_or_default();
         let events = self.events.borrow().clone();
-        (upkeep.map(|upkeep| server(upkeep, &events)), self.host.inspect(layers, tls_files).await)
+        (upkeep.map(|upkeep| with_gaps(upkeep.server, &events)), self.host.inspect(layers, tls_files).await)
     }
 
     async fn in_turn<T>(&self, query: impl Future<Output = Result<T, PgError>>) -> Result<T, String> {
@@ -273,48 +272,20 @@ pub fn services(runner: &Runner) -> Vec<ServiceStatus> {
     statuses.collect()
 }
 
-fn server(
-    Upkeep {
-        archives,
-        failed_archive,
-        max_wal_bytes,
-        parameters,
-        wal_keep_bytes,
-        max_slot_wal_bytes,
-        wal_since_old_checkpoint,
-        slots,
-        blocking_slots,
-        wraparound,
-        checksums,
-        ..
-    }: Upkeep,
-    events: &EventList,
-) -> Server {
+/// For how long the checks that repeat themselves reuse a fact that costs a TLS handshake and rarely changes.
+fn stable_for(inquiry: Inquiry, is_usable: bool) -> Duration {
+    if inquiry == Inquiry::FullDiagnostics && is_usable { REUSE_STABLE } else { Duration::ZERO }
+}
+
+fn with_gaps(mut server: Server, events: &EventList) -> Server {
     let gap = |name: &str| {
         let is_gap = |event: &&Event| event.kind == Kind::SlotGap && event.subject.as_deref() == Some(name);
         events.open().filter(is_gap).last().map(|event| event.text.clone())
     };
-    let slots = slots.into_iter().map(|slot| Slot {
-        gap: gap(&slot.name),
-        name: slot.name,
-        active: slot.active,
-        retained_bytes: slot.retained_bytes,
-        lost: slot.lost,
-        held: slot.held,
-    });
-    Server {
-        archives,
-        failed_archive,
-        max_wal_bytes,
-        parameters,
-        wal_keep_bytes,
-        max_slot_wal_bytes,
-        wal_since_old_checkpoint,
-        slots: slots.collect(),
-        blocking_slots,
-        wraparound: Some(wraparound),
-        checksums: Some(checksums),
+    for slot in &mut server.slots {
+        slot.gap = gap(&slot.name);
     }
+    server
 }
 
 fn settings(layers: &Layers, report: &Report) -> Settings {

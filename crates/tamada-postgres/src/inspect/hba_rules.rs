@@ -1,23 +1,13 @@
 //! Reads the TCP rules of `pg_hba.conf`, as PostgreSQL parses the file, for `tamadactl doctor`.
 
+use tamada_wire::diagnostics::HbaRule;
+
 use crate::connect::StatementTimeout;
 use crate::{PgError, Postgres};
 
 /// The view returns the rules in the order in which they apply. Options are left out, because they may hold passwords.
 const RULES: &str = "SELECT line_number, type, array_to_string(database, ','), array_to_string(user_name, ','), \
     address, netmask, auth_method FROM pg_catalog.pg_hba_file_rules WHERE type <> 'local' AND error IS NULL";
-
-pub struct HbaRule {
-    pub line: u64,
-    /// `host`, `hostssl` and so on.
-    pub kind: String,
-    pub databases: String,
-    pub users: String,
-    /// An IP address, a host name or a keyword.
-    pub address: String,
-    pub netmask: Option<String>,
-    pub method: String,
-}
 
 impl Postgres {
     pub async fn hba_rules(&self) -> Result<Vec<HbaRule>, PgError> {

@@ -1,12 +1,11 @@
 //! Facts about archiving, slots and TLS files that only `tamadactl doctor` needs. They are read on request, on a
 //! connection of their own, so they cannot delay a probe.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use tamada_model::Live;
 use tamada_pg_client::{Client, ClientError, Row};
-use tamada_wire::integrity::{Checksums, Wraparound};
+use tamada_wire::diagnostics::{Server, Slot};
 
 use crate::connect::StatementTimeout;
 use crate::slots::is_table_copy;
@@ -52,32 +51,9 @@ const TLS_FILES: &str = "SELECT name, setting FROM pg_catalog.pg_settings \
     WHERE name IN ('ssl_cert_file', 'ssl_ca_file') AND setting <> '' AND current_setting('ssl')::boolean";
 
 pub struct Upkeep {
-    /// Whether `archive_mode` makes this server archive WAL in its present role.
-    pub archives: bool,
-    /// The WAL file of the last attempt to archive, if that attempt failed.
-    pub failed_archive: Option<String>,
-    pub max_wal_bytes: u64,
-    pub parameters: BTreeMap<String, String>,
-    pub wal_keep_bytes: Option<u64>,
-    /// `None` without a limit.
-    pub max_slot_wal_bytes: Option<u64>,
-    pub wal_since_old_checkpoint: Option<u64>,
-    pub slots: Vec<SlotUsage>,
-    /// The slots in `synchronized_standby_slots` that no standby uses, on a primary that has a failover slot.
-    pub blocking_slots: Vec<String>,
+    pub server: Server,
     /// The certificate files in use, by parameter.
     pub tls_files: Vec<(String, PathBuf)>,
-    pub wraparound: Wraparound,
-    pub checksums: Checksums,
-}
-
-pub struct SlotUsage {
-    pub name: String,
-    pub active: bool,
-    pub retained_bytes: u64,
-    pub lost: bool,
-    /// For a primary's logical slot: whether its consumer waits for the standbys.
-    pub held: Option<bool>,
 }
 
 impl Postgres {
@@ -114,7 +90,7 @@ impl Postgres {
         let mut client = self.0.connector.connect_locally("diagnostics", StatementTimeout::Short).await?;
         let server = client.query_row(SERVER).await?;
         let tls_files = client.query(TLS_FILES).await?.concat();
-        Ok(Upkeep {
+        let server = Server {
             archives: server.boolean(0),
             failed_archive: server.get(1).map(str::to_owned),
             max_wal_bytes: server.number(2).unwrap_or_default(),
@@ -130,23 +106,25 @@ impl Postgres {
             wal_since_old_checkpoint: server.number(5),
             slots: slots(self, &mut client).await?,
             blocking_slots: client.query(BLOCKING_SLOTS).await?.iter().flatten().map(|row| row.text(0)).collect(),
-            tls_files: tls_files.iter().map(|row| (row.text(0), self.data_dir().join(row.text(1)))).collect(),
-            wraparound: self.wraparound(&mut client).await?,
-            checksums: self.checksums(&mut client).await?,
-        })
+            wraparound: Some(self.wraparound(&mut client).await?),
+            checksums: Some(self.checksums(&mut client).await?),
+        };
+        let tls_files = tls_files.iter().map(|row| (row.text(0), self.data_dir().join(row.text(1)))).collect();
+        Ok(Upkeep { server, tls_files })
     }
 }
 
-async fn slots(postgres: &Postgres, client: &mut Client) -> Result<Vec<SlotUsage>, PgError> {
+async fn slots(postgres: &Postgres, client: &mut Client) -> Result<Vec<Slot>, PgError> {
     let rows = client.query(SLOTS).await?.concat();
     postgres.note_slots_without_wal(&rows);
-    let slots = rows.iter().map(|row| SlotUsage {
+    let slots = rows.iter().map(|row| Slot {
         name: row.text(0),
         active: row.boolean(1),
         // A slot without a position, or ahead of a standby's replay, retains nothing.
         retained_bytes: row.number(2).unwrap_or(0),
         lost: row.boolean(3) || row.get(5).is_some(),
         held: row.get(4).filter(|_| !is_table_copy(&row.text(0))).map(|_| row.boolean(4)),
+        gap: None,
     });
     Ok(slots.collect())
 }

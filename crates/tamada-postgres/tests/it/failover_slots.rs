@@ -215,7 +215,7 @@ async fn synchronized_standby_slots_follows_the_synchronous_standbys() {
         let names = SyncNames::new(SyncMethod::Quorum, count, names.iter().map(MemberName::new).collect());
         leader.postgres.set_sync_names(names).await.unwrap();
         assert_eq!(leader.sql("SHOW synchronized_standby_slots").await.unwrap(), slots);
-        assert_eq!(leader.postgres.upkeep().await.unwrap().blocking_slots.join(","), slots);
+        assert_eq!(leader.postgres.upkeep().await.unwrap().server.blocking_slots.join(","), slots);
     }
 
     let restarted = leader.restarted_agent().await;

@@ -60,7 +60,7 @@ async fn holders_are_listed_by_age_and_the_members_space_is_measured() {
         .await
         .unwrap();
 
-    let found = node.postgres.upkeep().await.unwrap().wraparound;
+    let found = node.postgres.upkeep().await.unwrap().server.wraparound.unwrap();
     let pid: String = writer.query_one("SELECT pg_backend_pid()::text", &[]).await.unwrap().get(0);
     let holders: Vec<_> = found.holders.iter().take(3).map(|it| (it.kind, it.name.as_str())).collect();
     assert_eq!(holders, [(HolderKind::Slot, "feed"), (HolderKind::Prepared, "order"), (HolderKind::Session, &pid)]);

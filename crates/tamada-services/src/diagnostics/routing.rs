@@ -9,19 +9,17 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, join_all};
 use tamada_api::server::Inquiry;
 use tamada_config::{CheckedConfig, RouterConfig, listen_warning};
-use tamada_model::{Code, MemberName, Mono, Report};
+use tamada_model::{Code, MemberName, Report};
 use tamada_net::address::{source_towards, unbracket};
-use tamada_net::clock;
 use tamada_pg_client::hba::line;
 use tamada_pgbouncer::PgBouncers;
 use tamada_postgres::Postgres;
 use tamada_postgres::hba::router::Bypass;
-use tamada_wire::diagnostics::{HbaRule, PoolerStatus, Problem, RouterSource, Routing};
+use tamada_wire::diagnostics::{PoolerStatus, Problem, RouterSource, Routing};
 use tamada_wire::hba::RouterBypass;
-use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-use super::{REUSE, TIMEOUT};
+use super::{Cache, REUSE, TIMEOUT};
 
 /// Finds one part's current problems, within 3 s. It runs on the REST thread, so it must not block.
 pub type ProblemSource = Arc<dyn Fn() -> BoxFuture<'static, Vec<Problem>> + Send + Sync>;
@@ -33,29 +31,21 @@ type Inspected = (Vec<Problem>, Vec<PoolerStatus>);
 
 pub struct Consoles {
     pgbouncers: PgBouncers,
-    last: Mutex<Option<(Mono, Inspected)>>,
+    last: Cache<Inspected>,
 }
 
 impl Consoles {
     pub fn new(pgbouncers: PgBouncers) -> Self {
-        Self { pgbouncers, last: Mutex::default() }
+        Self { pgbouncers, last: Cache::default() }
     }
 
-    /// Requests that arrive during an inspection share it.
     pub async fn inspect(&self, inquiry: Inquiry, report: &Report) -> Inspected {
-        let (received, mut last) = (clock::mono(), self.last.lock().await);
-        if let Some((ended, inspected)) = &*last {
-            let reuse = match inquiry {
-                Inquiry::FreshDiagnostics => Duration::ZERO,
-                Inquiry::FullDiagnostics if report.lease_until.is_none() && inspected.0.is_empty() => REUSE_ON_REPLICA,
-                Inquiry::FullDiagnostics | Inquiry::Diagnostics | Inquiry::Settings | Inquiry::Equivalence => REUSE,
-            };
-            if *ended + reuse > received {
-                return inspected.clone();
-            }
-        }
-        let inspected = crate::pgbouncer::diagnose(&self.pgbouncers).await;
-        last.insert((clock::mono(), inspected)).1.clone()
+        let reuse = |(problems, _): &Inspected| match inquiry {
+            Inquiry::FreshDiagnostics => Duration::ZERO,
+            Inquiry::FullDiagnostics if report.lease_until.is_none() && problems.is_empty() => REUSE_ON_REPLICA,
+            Inquiry::FullDiagnostics | Inquiry::Diagnostics | Inquiry::Settings | Inquiry::Equivalence => REUSE,
+        };
+        self.last.get(reuse, Box::pin(crate::pgbouncer::diagnose(&self.pgbouncers))).await
     }
 }
 
@@ -133,19 +123,6 @@ fn is_served(ip: IpAddr, hosts: &[&str], binds_absent_addresses: bool) -> bool {
 fn binds_absent_addresses(ip: IpAddr) -> bool {
     let family = if ip.is_ipv4() { "ipv4" } else { "ipv6" };
     std::fs::read_to_string(format!("/proc/sys/net/{family}/ip_nonlocal_bind")).is_ok_and(|value| value.trim() == "1")
-}
-
-pub fn hba_rules(rules: Vec<tamada_postgres::HbaRule>) -> Vec<HbaRule> {
-    let rule = |tamada_postgres::HbaRule { line, kind, databases, users, address, netmask, method }| HbaRule {
-        line,
-        kind,
-        databases,
-        users,
-        address,
-        netmask,
-        method,
-    };
-    rules.into_iter().map(rule).collect()
 }
 
 #[cfg(test)]

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tamada_config::Layers;
-use tamada_model::{Mono, Report};
-use tamada_net::clock;
+use tamada_model::Report;
 use tamada_postgres::{ArchiveTrial, PgError, Postgres};
 use tamada_wire::diagnostics::{Login, Trial, Trials, Verdict};
-use tokio::sync::Mutex;
+
+use super::Cache;
 
 /// For each trial. Released versions of `tamadactl` wait 6 s for the response.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -24,39 +24,37 @@ const INSUFFICIENT_PRIVILEGE: &str = "42501";
 const BUSY: [&str; 2] = ["53300", "57014"];
 
 /// A member that is the leader or can become it.
-#[derive(PartialEq)]
+#[derive(Clone, PartialEq)]
 struct Upstream {
     name: String,
     /// `None` unless PostgreSQL runs.
     address: Option<(String, u16)>,
 }
 
+#[derive(Clone)]
 struct Round {
-    ended: Mono,
     layers: Weak<Layers>,
     upstreams: Vec<Upstream>,
     trials: Trials,
 }
 
 #[derive(Default)]
-pub struct Runner(Mutex<Option<Round>>);
+pub struct Runner(Cache<Round>);
 
 impl Runner {
     /// Requests that arrive during a round share it. Unless `fresh`, so do later ones, while the configuration and the
     /// running members are the same.
     pub async fn results(&self, postgres: &Postgres, layers: &Arc<Layers>, report: &Report, fresh: bool) -> Trials {
-        let (received, upstreams) = (clock::now().mono, upstreams(report));
-        let mut last = self.0.lock().await;
-        if let Some(round) = &*last {
+        let upstreams = upstreams(report);
+        let reuse = |round: &Round| {
             let is_unchanged = round.upstreams == upstreams && round.layers.ptr_eq(&Arc::downgrade(layers));
-            let reuse = if is_unchanged && !fresh { reuse_time(&round.trials) } else { Duration::ZERO };
-            if round.ended + reuse > received {
-                return round.trials.clone();
-            }
-        }
-        let trials = run(postgres, report, &upstreams, layers.checked.postgres.use_pg_rewind).await;
-        let round = Round { ended: clock::now().mono, layers: Arc::downgrade(layers), upstreams, trials };
-        last.insert(round).trials.clone()
+            if is_unchanged && !fresh { reuse_time(&round.trials) } else { Duration::ZERO }
+        };
+        let round = async {
+            let trials = run(postgres, report, &upstreams, layers.checked.postgres.use_pg_rewind).await;
+            Round { layers: Arc::downgrade(layers), upstreams: upstreams.clone(), trials }
+        };
+        self.0.get(reuse, Box::pin(round)).await.trials
     }
 }
 

@@ -52,7 +52,7 @@ async fn archiving(shared: &Shared) -> Option<Check> {
     if waited < ARCHIVE_GRACE {
         return Some(Check::Passed);
     }
-    let server = upkeep(shared).await?;
+    let server = upkeep(shared).await?.server;
     if !server.archives {
         return Some(Check::Passed);
     }

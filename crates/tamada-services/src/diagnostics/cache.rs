@@ -1,0 +1,28 @@
+//! Keeps the result of a costly inspection.
+
+use std::time::Duration;
+
+use tamada_model::Mono;
+use tamada_net::clock::mono;
+use tokio::sync::Mutex;
+
+pub struct Cache<T>(Mutex<Option<(Mono, T)>>);
+
+impl<T> Default for Cache<T> {
+    fn default() -> Self {
+        Self(Mutex::new(None))
+    }
+}
+
+impl<T: Clone> Cache<T> {
+    /// `reuse` says for how long the last result counts. A request that arrives during an inspection always shares
+    /// it, because waiting for a second one could exceed its deadline.
+    pub async fn get(&self, reuse: impl FnOnce(&T) -> Duration, inspect: impl Future<Output = T>) -> T {
+        let (received, mut last) = (mono(), self.0.lock().await);
+        if let Some((_, result)) = last.as_ref().filter(|(ended, result)| *ended + reuse(result) > received) {
+            return result.clone();
+        }
+        let result = inspect.await;
+        last.insert((mono(), result)).1.clone()
+    }
+}
