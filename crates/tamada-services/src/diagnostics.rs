@@ -15,7 +15,8 @@ mod routing;
 mod trials;
 mod volumes;
 
-use std::sync::{Arc, Weak};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -23,7 +24,7 @@ use serde_json::json;
 use tamada_api::client::Client;
 use tamada_api::server::Inquiry;
 use tamada_config::Layers;
-use tamada_model::{Member, MemberName, PostgresConfig, Report, Unverified};
+use tamada_model::{Member, MemberName, Mono, PostgresConfig, Report, Unverified};
 use tamada_net::clock;
 use tamada_pgbouncer::PgBouncers;
 use tamada_postgres::{PgError, Postgres};
@@ -52,7 +53,7 @@ const TIMED_OUT: &str = "no response within 2 s";
 const REUSE: Duration = Duration::from_secs(1);
 const REUSE_STABLE: Duration = Duration::from_secs(5 * 60);
 
-type ReadRules = (Weak<Layers>, Result<Vec<HbaRule>, String>);
+type ReadRules = (Option<String>, Result<Vec<HbaRule>, String>);
 
 /// Finds Debian's clusters that endanger this member's data. `tamada init` knows them, which is in a higher layer.
 pub type DebianClusters = fn(&PostgresConfig) -> Vec<String>;
@@ -74,7 +75,8 @@ pub struct Collector {
     consoles: routing::Consoles,
     /// Held during a query, so that the diagnostics leave the other reserved connection slots to the operator.
     session: Mutex<()>,
-    peers: Cache<Vec<Peer>>,
+    /// The `api_url`s that have responded lately, and when.
+    responded: Mutex<BTreeMap<String, Mono>>,
     hba_rules: Cache<ReadRules>,
     last: Cache<Diagnostics>,
 }
@@ -105,7 +107,7 @@ impl Collector {
             problems,
             consoles: routing::Consoles::new(pgbouncers),
             session: Mutex::default(),
-            peers: Cache::default(),
+            responded: Mutex::default(),
             hba_rules: Cache::default(),
             last: Cache::default(),
         }
@@ -126,8 +128,7 @@ impl Collector {
                 true => {
                     let trials = self.trials.results(&self.postgres, &layers, report, fresh);
                     let bypasses = routing::bypasses(&self.postgres, &layers.checked, report, None);
-                    let (hba_rules, bypasses, trials) =
-                        tokio::join!(self.hba_rules(&layers, inquiry), bypasses, trials);
+                    let (hba_rules, bypasses, trials) = tokio::join!(self.hba_rules(inquiry), bypasses, trials);
                     Some(exposure::restricted(
                         &layers,
                         report,
@@ -165,13 +166,8 @@ impl Collector {
     async fn collect(&self, layers: &Arc<Layers>, report: &Report, inquiry: Inquiry) -> Diagnostics {
         let now = clock::now();
         let members = report.cluster.iter().flat_map(|cluster| &cluster.members);
-        let others: Vec<_> = members.filter(|(name, _)| **name != report.name).collect();
-        let reuse = |peers: &Vec<Peer>| {
-            let reached = peers.iter().filter(|peer| peer.rest_error.is_none() && peer.postgres_error.is_none());
-            let reached = reached.map(|peer| peer.member.as_str());
-            stable_for(inquiry, peers.len() == others.len() && reached.eq(others.iter().map(|(name, _)| name.as_str())))
-        };
-        let peers = self.peers.get(reuse, join_all(others.iter().map(|(name, member)| self.reach(name, member))));
+        let others = members.filter(|(name, _)| **name != report.name);
+        let peers = join_all(others.map(|(name, member)| self.reach(name, member, inquiry)));
         let preconditions = self.preconditions.read(&layers.checked, inquiry == Inquiry::FreshDiagnostics);
         let routing = routing::collect(&self.problems, &layers.checked, report);
         let (peers, (server, mut host), routing, preconditions) =
@@ -217,11 +213,11 @@ impl Collector {
         }
     }
 
-    /// A new configuration may have new rules.
-    async fn hba_rules(&self, layers: &Arc<Layers>, inquiry: Inquiry) -> Result<Vec<HbaRule>, String> {
-        let layers = Arc::downgrade(layers);
-        let reuse = |(read_with, rules): &ReadRules| stable_for(inquiry, rules.is_ok() && read_with.ptr_eq(&layers));
-        self.hba_rules.get(reuse, async { (layers.clone(), self.in_turn(self.postgres.hba_rules()).await) }).await.1
+    /// PostgreSQL is asked again as soon as the file's text differs.
+    async fn hba_rules(&self, inquiry: Inquiry) -> Result<Vec<HbaRule>, String> {
+        let text = self.postgres.hba().text().await;
+        let reuse = |(then, rules): &ReadRules| stable_for(inquiry, rules.is_ok() && text.is_some() && *then == text);
+        self.hba_rules.get(reuse, async { (text.clone(), self.in_turn(self.postgres.hba_rules()).await) }).await.1
     }
 
     /// What this member's PostgreSQL and its host's files show.
@@ -239,8 +235,12 @@ impl Collector {
         timeout(TIMEOUT, query).await.map_err(|_| TIMED_OUT.to_owned())?.map_err(|error| error.to_string())
     }
 
-    /// Connects as this member would in a leader race, and as a replica of that member would.
-    async fn reach(&self, name: &MemberName, member: &Member) -> Peer {
+    /// Connects as this member would in a leader race, and as a replica of that member would. While
+    /// PostgreSQL's port responds, the REST API is tried less often.
+    async fn reach(&self, name: &MemberName, member: &Member, inquiry: Inquiry) -> Peer {
+        let (url, now) = (member.api_url.clone().unwrap_or_default(), clock::mono());
+        let reuse = stable_for(inquiry, member.is_running());
+        let recently = self.responded.lock().await.get(&url).copied().filter(|at| now.since(*at) < reuse);
         let rest = async {
             match &member.api_url {
                 Some(url) => self.client.get(url, TIMEOUT).await.err().map(|error| error.to_string()),
@@ -254,7 +254,16 @@ impl Collector {
                 Err(_) => Some(TIMED_OUT.to_owned()),
             }
         };
-        let (rest_error, postgres_error) = tokio::join!(rest, postgres);
+        let (rest_error, postgres_error) = match recently {
+            None => tokio::join!(rest, postgres),
+            Some(_) => match postgres.await {
+                None => (None, None),
+                error => (rest.await, error),
+            },
+        };
+        let mut responded = self.responded.lock().await;
+        responded.retain(|known, at| *known != url && now.since(*at) < REUSE_STABLE);
+        responded.extend(rest_error.is_none().then(|| (url, recently.unwrap_or(now))));
         Peer { member: name.to_string(), rest_error, postgres_error }
     }
 }

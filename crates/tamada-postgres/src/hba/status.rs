@@ -49,6 +49,11 @@ impl Hba {
         }
     }
 
+    /// The text of the file itself, whatever is configured.
+    pub async fn text(&self) -> Option<String> {
+        Some(self.read_hba().await?.0)
+    }
+
     /// Changes nothing.
     pub async fn check(&self, entries: &[String]) -> Result<(), Objection> {
         let config = self.config.get();
