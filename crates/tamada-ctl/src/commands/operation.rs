@@ -121,6 +121,7 @@ impl Steps {
         if is_new {
             self.ended.clear();
             self.mentioned.clear();
+            self.stalled.clear();
             self.in_phase = Stopwatch::start();
         }
         is_new
@@ -172,7 +173,7 @@ impl Steps {
             return None;
         }
         self.mentioned.insert(name.clone(), time);
-        let in_progress = |what: &str| format!("{what} is in progress, {} so far", rough_duration(time));
+        let in_progress = |what: &str| format!("{what} is in progress, {} into this phase", rough_duration(time));
         Some(document["step_name"].as_str().map_or_else(|| step.to_owned(), in_progress))
     }
 }
@@ -302,12 +303,12 @@ mod tests {
         let work = json!({"step": "details", "step_name": "the upgrade"});
         for (second, document, expected) in [
             (5, &work, None),
-            (10, &work, Some("the upgrade is in progress, 10 s so far")),
+            (10, &work, Some("the upgrade is in progress, 10 s into this phase")),
             (35, &work, None),
             (40, &json!({"step": "of an older agent"}), Some("of an older agent")),
             (45, &stall, Some("warning: no progress")),
             (50, &stall, None),
-            (55, &work, Some("the upgrade is in progress, 55 s so far")),
+            (55, &work, Some("the upgrade is in progress, 55 s into this phase")),
         ] {
             assert_eq!(steps.line(&"a".into(), document, Duration::from_secs(second)).as_deref(), expected);
         }
