@@ -108,10 +108,11 @@ impl<'a> Change<'a> {
     pub fn of_entry(entry: &'a HistoryEntry, events: &'a [Event]) -> Option<Self> {
         let (to, at) = (new_leader(entry), time_of(entry));
         let place = (Some(entry.timeline), &Some(entry.lsn.to_string()));
-        let is_near = |event: &Event| at.is_some_and(|at| at.seconds_from(event.at).abs() < SAME_PROMOTION_SECONDS);
+        let distance = |event: &Event| at.map_or(f64::INFINITY, |at| at.seconds_from(event.at).abs());
         let first = changes(events).find(|(_, change)| (change.timeline, &change.lsn) == place).or_else(|| {
-            let mut unplaced = changes(events).filter(|(_, change)| change.lsn.is_none() && change.to == to);
-            unplaced.find(|(event, _)| entry.loss.is_none() && is_near(event))
+            let unplaced = changes(events).filter(|(_, change)| change.lsn.is_none() && change.to == to);
+            let nearest = unplaced.min_by(|(a, _), (b, _)| distance(a).total_cmp(&distance(b)));
+            nearest.filter(|(event, _)| entry.loss.is_none() && distance(event) < SAME_PROMOTION_SECONDS)
         });
         if let Some((first, _)) = first {
             return Self::of_event(first, events);
