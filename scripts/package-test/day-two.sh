@@ -95,6 +95,8 @@ make_a_cluster_with_a_past() {
   settle db1 1
   await "the switchover succeeds" on db1 'tamadactl switchover --force | grep Successfully'
   settle db1 1
+  # A new leader can drop the former one from `sync` for a moment, until it has read that it runs again.
+  healthy db1
   lost=$leader
   power_off "$lost"
   await "the other member has the virtual IP" has_vip "$(other_than "$lost")"
