@@ -98,7 +98,10 @@
   retries: 5
   delay: '{{ tamada_delay }}'
 
+# The full list of passed checks would push the result of `apply` off the screen.
 - name: Show what doctor has found
   ansible.builtin.debug:
-    msg: '{{ tamada_findings.stdout_lines + tamada_findings.stderr_lines }}'
+    msg: >-
+      {{ tamada_findings.stdout_lines | select | reject('match', 'ok (?! *backups:)') | list + tamada_findings.stderr_lines
+         + ([] if tamada_file else ['No file was applied, because tamada_file is not set.']) }}
   failed_when: tamada_findings.rc > 1 or tamada_findings.stdout == ''
