@@ -54,6 +54,14 @@ check_before_the_first_run() {
   on_control "$(playbook deploy --check)"
   printed 'Install db2 at 10.0.0.2 as database host of the new cluster main.'
   refused 'A new cluster needs all its hosts.' deploy --limit db1
+  refused 'has no variable tamada_vip;' deploy -e tamada_vip=10.0.0.10/24
+  refused 'tamada_vips must be a list' deploy -e tamada_vips=10.0.0.10/24
+  refused 'has no such file' deploy --check -e tamada_package=/missing.deb
+  on_control 'sed -i.kept s/tamada_witnesses/tamada_witness/ inventory.yml'
+  refused 'The group tamada_witness has' deploy
+  on_control ': >inventory.yml'
+  refused 'has no host in the group' deploy
+  on_control 'mv inventory.yml.kept inventory.yml'
   on_control 'test ! -e .tamada; ssh admin@10.0.0.1 test ! -e /usr/bin/tamada'
 }
 

@@ -1,4 +1,7 @@
 ---
+- name: Check the inventory
+  ansible.builtin.import_playbook: require_hosts.yml
+
 - name: Deploy the cluster
   hosts: ~^tamada_(databases|witnesses|applications)$
   become: true

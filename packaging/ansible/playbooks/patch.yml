@@ -1,4 +1,7 @@
 ---
+- name: Check the inventory
+  ansible.builtin.import_playbook: require_hosts.yml
+
 - name: Check the cluster, and find its leader
   hosts: ~^tamada_(databases|witnesses)$
   become: true

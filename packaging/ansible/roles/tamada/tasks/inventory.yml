@@ -1,4 +1,13 @@
 ---
+# After a first pass, the host's variables include those that the role has registered.
+- name: Check the names of groups and variables
+  ansible.builtin.fail:
+    msg: '{{ tamada_typos }}'
+  when: tamada_hosts is not defined and tamada_typos != ''
+  any_errors_fatal: true
+  vars:
+    tamada_typos: "{{ (lookup('ansible.builtin.template', 'typos.j2') or '').split() | join(' ') }}"
+
 - name: Read the inventory
   ansible.builtin.set_fact:
     tamada_hosts: '{{ tamada_text | from_yaml }}'

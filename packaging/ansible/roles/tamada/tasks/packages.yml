@@ -25,13 +25,13 @@
     tamada_is_file: '{{ tamada_upload is not skipped }}'
     tamada_copy: /var/cache/tamada-package/{{ tamada_package | basename }}
   block:
-    - name: Install Tamada with apt
+    - name: Install tamada_package with apt
       ansible.builtin.apt:
         deb: '{{ tamada_copy if tamada_is_file else omit }}'
         name: '{{ omit if tamada_is_file else tamada_package }}'
       when: ansible_facts.os_family == 'Debian'
 
-    - name: Install Tamada with dnf
+    - name: Install tamada_package with dnf
       ansible.builtin.dnf:
         name: '{{ tamada_copy if tamada_is_file else tamada_package }}'
         # `make dist` does not sign its packages.
