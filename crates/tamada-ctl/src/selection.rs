@@ -81,8 +81,7 @@ pub async fn choose(
         // `--role` excludes members on purpose.
         let is_excluded =
             |name: &MemberName| args.flag(ROLE) && groups.iter().any(|named| named.cluster.member(name).is_some());
-        let skipped =
-            names.iter().map(|name| MemberName::new(name)).find(|name| !members.contains(name) && !is_excluded(name));
+        let skipped = names.iter().map(MemberName::new).find(|name| !members.contains(name) && !is_excluded(name));
         if let Some(name) = skipped.filter(|_| ctx.is_strict()) {
             let kind = if matches!(filter, RoleFilter::Replica) { "replica" } else { "member" };
             return Err(Failure::Command(format!(

@@ -47,6 +47,7 @@ fn periodic_checks_add_no_line() {
         the_logs_fall_silent_also_in_a_pause(&hosts);
         wait_for_silence(&hosts);
         let before = logs(&hosts);
+        #[expect(clippy::disallowed_methods, reason = "nothing may happen during two checkups")]
         std::thread::sleep(Duration::from_secs(130));
         hosts.wait_until_healthy(0);
         let added = logs(&hosts).into_iter().zip(before).flat_map(|(mut now, before)| now.split_off(before.len()));
