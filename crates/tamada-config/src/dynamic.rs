@@ -39,11 +39,11 @@ pub fn side_effects(before: &Document, after: &Document) -> Vec<String> {
 /// What members would ignore or adjust in `after`, and do not in `before`.
 pub fn new_mistakes(before: &Document, after: &Document, dcs: &str) -> Vec<String> {
     let [known, mut found] = [before, after].map(|config| {
-        let Resolved { mut in_force, mut warnings, .. } = resolve(config, &Document::new());
+        let Resolved { mut in_force, mut mistakes, .. } = resolve(config, &Document::new());
         // It may stay on while synchronous mode is off.
         in_force.shift_remove("manage_synchronized_standby_slots");
-        warnings.extend(other_warnings(&in_force, dcs));
-        warnings
+        mistakes.extend(other_warnings(&in_force, dcs));
+        mistakes
     });
     found.retain(|warning| !known.contains(warning));
     found

@@ -27,6 +27,8 @@ pub struct Resolved {
     /// What `/config` should hold: the document as written, with [`LAST_VALID`] brought up to date.
     pub to_store: Document,
     pub warnings: Vec<String>,
+    /// The invalid values, without what members do about them.
+    pub mistakes: Vec<String>,
 }
 
 /// The values in force, computed from `/config` alone.
@@ -77,7 +79,8 @@ pub fn resolve(stored: &Document, previous: &Document) -> Resolved {
     } else {
         to_store.insert(LAST_VALID.to_owned(), Value::Object(last_valid));
     }
-    Resolved { in_force, to_store, warnings }
+    let (mistakes, warnings) = warnings.into_iter().unzip();
+    Resolved { in_force, to_store, warnings, mistakes }
 }
 
 /// pgBackRest builds paths from the stanza, so one from the DCS must be a plain name.
@@ -102,11 +105,14 @@ fn means_unset(kind: Kind, value: &Value) -> bool {
     value == "" || (kind.is_collection() && !truthy(value))
 }
 
-fn skipped(path: &str, kind: Kind, value: &Value, problem: &str, fallback: Option<&Value>) -> String {
+/// The mistake, and the warning about it.
+fn skipped(path: &str, kind: Kind, value: &Value, problem: &str, fallback: Option<&Value>) -> (String, String) {
     let outcome = match fallback {
         None => "the default applies".to_owned(),
         Some(value) if value.is_object() || value.is_array() => "the last valid value stays in force".to_owned(),
         Some(value) => format!("the last valid value, {}, stays in force", shown(kind, value)),
     };
-    format!("dynamic configuration: {path}={} {problem}, ignored; {outcome}", shown(kind, value))
+    let mistake = format!("dynamic configuration: {path}={} {problem}", shown(kind, value));
+    let warning = format!("{mistake}, ignored; {outcome}");
+    (mistake, warning)
 }

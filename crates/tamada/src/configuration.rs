@@ -119,7 +119,7 @@ impl Configuration {
             return Change::Unchanged;
         }
         self.checked_version = Some(config.version.clone());
-        let Resolved { in_force, to_store, warnings } = resolve(&config.value, &self.layers.dynamic);
+        let Resolved { in_force, to_store, warnings, .. } = resolve(&config.value, &self.layers.dynamic);
         warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
         self.to_store =
             (to_store != *config.value).then(|| Versioned { version: config.version.clone(), value: to_store });
