@@ -146,7 +146,7 @@ impl Postgres {
     }
 }
 
-fn parameters(config: &PostgresConfig, role: Role) -> Parameters {
+pub(super) fn parameters(config: &PostgresConfig, role: Role) -> Parameters {
     controlled::values(config).0.into_iter().chain(configured(config, role, &mut Vec::new())).collect()
 }
 

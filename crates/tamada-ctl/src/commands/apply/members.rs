@@ -6,8 +6,9 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use hyper::Method;
 use serde_json::json;
+use tamada_config::dynamic::kept_slots;
 use tamada_config::value_at;
-use tamada_model::{Document, Member};
+use tamada_model::{Document, Member, PermanentSlot};
 use tamada_wire::parameters::{PARAMETERS_PATH, ParametersRequest, ParametersResponse, Progress};
 
 use crate::commands::edit_config::{parameters, warn};
@@ -33,7 +34,10 @@ async fn ask(ctx: &Context, member: &Member, request: &ParametersRequest) -> Res
 pub async fn try_parameters(ctx: &mut Context, named: &NamedCluster, after: &Document) -> Vec<String> {
     let before = named.config_in_force();
     let [old, new] = [&before, after].map(|config| value_at(config, "postgresql.recovery_conf"));
-    if old == new && parameters::all(&before).eq(parameters::all(after)) {
+    let slots = kept_slots(&before);
+    let adds_logical_slot =
+        kept_slots(after).iter().any(|slot| matches!(slot.1, PermanentSlot::Logical { .. }) && !slots.contains(slot));
+    if old == new && !adds_logical_slot && parameters::all(&before).eq(parameters::all(after)) {
         return Vec::new();
     }
     let request = ParametersRequest {
@@ -86,6 +90,9 @@ pub async fn await_applied(ctx: &mut Context, named: &NamedCluster, is_new: bool
                     outcome.warnings.extend(warnings.iter().map(|text| format!("{name}: {text}")));
                 }
                 Ok(Some((Progress::Stopped, _))) => down.push(name),
+                Ok(Some((Progress::Applying, causes))) if !causes.is_empty() => {
+                    waiting.extend(causes.iter().map(|text| format!("{name}: {text}")));
+                }
                 Ok(Some((Progress::Applying, _))) => waiting.push(format!("{name} has not applied it")),
                 Ok(None) | Err(NoStatus::TooOld) => {
                     let status = ctx.status_of(member).await;
@@ -106,6 +113,10 @@ pub async fn await_applied(ctx: &mut Context, named: &NamedCluster, is_new: bool
         outcome
             .warnings
             .extend(down.iter().map(|name| format!("{name} is down, and gets the configuration when it starts")));
+        let lacks_leader = now.cluster.leader_name().is_none_or(|leader| down.contains(&leader));
+        if lacks_leader && !kept_slots(&now.config_in_force()).is_empty() {
+            waiting.push("no leader is running to confirm the slots".to_owned());
+        }
         let poll = if waiting.is_empty() { Poll::Done } else { Poll::Incomplete };
         outcome.problems.extend(waiting);
         Ok(poll(outcome))

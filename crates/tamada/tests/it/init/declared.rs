@@ -25,6 +25,7 @@ fn a_slot_goes_only_by_pruning(hosts: &Hosts, primary: usize) {
         [("slots: {warehouse: {type: physical}}", "", "1"), ("slots: {}", "", "1"), ("slots: {}", "--prune", "0")]
     {
         apply(hosts, file, options, 0);
+        assert!(count == "0" || sql(hosts, primary, query) == count);
         wait("the slots are as declared", || (sql(hosts, primary, query) == count).then_some(()));
     }
 }
@@ -48,6 +49,12 @@ fn refusals_change_nothing(hosts: &Hosts) {
         ("pg_hba: null", "new members"),
     ] {
         fails(hosts, &format!("check_timeline: true\npostgresql:\n  {settings}"), "", false, expected);
+    }
+    for (slot, expected) in [
+        ("database: absent, plugin: pgoutput", "needs the database"),
+        ("database: postgres, plugin: pgoutptu", "needs the plugin"),
+    ] {
+        fails(hosts, &format!("slots: {{cdc: {{{slot}}}}}"), "", false, expected);
     }
     fails(hosts, "{check_timeline: true, notify: {webhook: '********'}}", "", false, "no webhook");
     super::refused(hosts, "tamadactl edit-config --force --strict -p shared_buffers=7TB", "Nothing was changed");
