@@ -76,7 +76,13 @@ pub async fn choose(
     if !names.is_empty() {
         members.retain(|member| names.iter().any(|name| name == member.as_str()));
         if members.is_empty() {
-            return Err(Failure::Command(format!("No {role_label} among provided members")));
+            let running: Vec<_> = groups.iter().flat_map(|named| named.cluster.members.keys().cloned()).collect();
+            let unknown = names.iter().map(MemberName::new).find(|name| !running.contains(name));
+            // Under patronictl's name, the output stays the same.
+            let hint = unknown
+                .filter(|_| ctx.is_strict() || ctx.prog != "patronictl")
+                .map(|name| format!("{scope} has no running member {name}; its members are {}", join_names(&running)));
+            return Err(Failure::Command(format!("No {role_label} among provided members")).with_hints(hint));
         }
         // `--role` excludes members on purpose.
         let is_excluded =

@@ -27,7 +27,14 @@ fn free(file: Option<&Path>, give_up: &[String]) -> Result<FreedSpace, String> {
     if rustix::process::geteuid().is_root() {
         return Err("run this as the agent's user, as in: sudo -u postgres tamada free-space".to_owned());
     }
-    let config = Configuration::load(file).map_err(|error| error.to_string())?.checked().postgres.clone();
+    let loaded = Configuration::load(file).map_err(|error| match file {
+        Some(_) => error.to_string(),
+        None => format!(
+            "{INSTALLED_FILE} not found; name the member's file: tamada free-space CONFIG. From the environment \
+             alone: {error}"
+        ),
+    });
+    let config = loaded?.checked().postgres.clone();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.map_err(|error| error.to_string())?.block_on(async {
         let postgres = Postgres::open(config).await.map_err(|error| error.to_string())?;

@@ -61,7 +61,7 @@ fn main() -> ExitCode {
 }
 
 fn start(program: Program, arguments: Vec<OsString>, name: &str) -> ExitCode {
-    match command_line::parse(program, arguments) {
+    match command_line::parse(program, arguments.clone()) {
         Ok(Action::Run { config }) => {
             signals::defer();
             tamada_process::file_limit::remember_file_limit();
@@ -82,9 +82,22 @@ fn start(program: Program, arguments: Vec<OsString>, name: &str) -> ExitCode {
         Ok(Action::Version) => print_version(name),
         Err(error) => {
             eprintln!("{USAGE}\n\nError: {error}");
+            if let Some(hint) = command_hint(&arguments).filter(|_| program == Program::Agent) {
+                eprintln!("Hint: {hint}");
+            }
             ExitCode::from(2)
         }
     }
+}
+
+/// For a first word that was meant as a command, and was taken for the configuration file.
+fn command_hint(arguments: &[OsString]) -> Option<String> {
+    let word = arguments.first()?.to_str()?;
+    if word == "witness" {
+        return Some("a witness runs with: tamada voter CONFIG".to_owned());
+    }
+    let is_command = tamada_ctl::definition("tamadactl").find_subcommand(word).is_some();
+    is_command.then(|| format!("{word} is a command of tamadactl: tamadactl {word}"))
 }
 
 /// Tools compare the second word of `patroni --version` with Patroni's releases, to learn which features it has.

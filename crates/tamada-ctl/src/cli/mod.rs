@@ -81,6 +81,7 @@ pub fn parse(prog: &str, words: &[String]) -> Result<Invocation, clap::Error> {
     parse_exactly(prog, &words)
         .or_else(|error| with_verb_as_cluster(&words).and_then(|words| parse_exactly(prog, &words).ok()).ok_or(error))
         .or_else(|error| with_help_as_option(&error, &words).map_or(Err(error), |words| parse_exactly(prog, &words)))
+        .map_err(|error| suggest::for_option(error, &definition(prog), &words))
         .map_err(|error| suggest::for_mistake(suggest::safely(error, prog), &words))
 }
 

@@ -36,6 +36,23 @@ pub fn safely(mut error: clap::Error, prog: &str) -> clap::Error {
     error
 }
 
+/// Names this command's option for one that is common elsewhere.
+pub fn for_option(mut error: clap::Error, root: &clap::Command, words: &[String]) -> clap::Error {
+    let given = error.get(ContextKind::InvalidArg).filter(|_| error.kind() == ErrorKind::UnknownArgument);
+    let (long, value) = match given.map(ToString::to_string).as_deref() {
+        Some("--dry-run") => ("check", ""),
+        Some("--check") => ("dry-run", ""),
+        Some("--json") => ("format", " json"),
+        Some(_) | None => return error,
+    };
+    let command = words.iter().fold(root, |command, word| command.find_subcommand(word).unwrap_or(command));
+    if command.get_arguments().any(|arg| arg.get_long() == Some(long)) {
+        error.remove(ContextKind::SuggestedArg);
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![format!("use '--{long}{value}'").into()]));
+    }
+    error
+}
+
 /// Adds a tip where clap's message does not show what to do.
 pub fn for_mistake(mut error: clap::Error, words: &[String]) -> clap::Error {
     let has = |command: [&str; 2]| words.windows(2).any(|pair| pair == command);
@@ -80,6 +97,9 @@ mod tests {
             ("promote", "'promote-cluster'", false),
             ("store restore", "'remove'", false),
             ("backup setup --repo /r", "'backups setup'", true),
+            ("apply c.yml --dry-run", "'--check'", true),
+            ("pause --dry-run", "'--check'", false),
+            ("list --json", "'--format json'", true),
             ("puase", "'pause'", true),
             ("swichover", "'switchover'", true),
             ("hist", "'history'", true),

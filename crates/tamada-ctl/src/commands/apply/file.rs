@@ -38,6 +38,11 @@ pub fn parse(text: &str) -> Result<Declared, String> {
     if let Some((path, line)) = loaded.duplicates.first_key_value() {
         return Err(format!("line {line}: {} is set again further down", printable_key(path)));
     }
+    // A stray key of this kind may be stored, and so be in an export.
+    let has = |key: &str| loaded.value.get(key).is_some();
+    if !has("complete") && ["scope", "restapi", "bootstrap"].into_iter().any(has) {
+        return Err("it is a member's own configuration; `tamadactl export` prints a file for `apply`".to_owned());
+    }
     let lines: Vec<_> = text.lines().flat_map(|line| line.split('\r')).collect();
     for path in nulls(&[], &loaded.value) {
         let number = loaded.lines.get(&path).copied().unwrap_or(1);
