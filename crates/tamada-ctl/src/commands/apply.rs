@@ -63,6 +63,9 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         messages.push(format!("the cluster has no webhook; `{} notify webhook -` stores one", ctx.prog));
     }
     require_none(&errors)?;
+    if named.mode().pause {
+        warnings.extend(effects::deferred_drops(&before, &after));
+    }
     let (differs, is_new_repository) = (after != before, url(&after).is_some() && url(&after) != url(&before));
     let mut restarts = effects::restarts(&before, &after);
     // A mistake can put a secret where no mask expects it, so the difference is printed afterwards.
@@ -150,7 +153,7 @@ async fn hidden(ctx: &Context, named: &NamedCluster, before: &Document, after: &
     join_all(names.map(|name| parameters::hidden(ctx, named, Some(name), before, after))).await.concat()
 }
 
-/// Has the members try the parameters and rules that change.
+/// Has the members try the parameters, logical slots and rules that change.
 pub async fn try_on_members(ctx: &mut Context, named: &NamedCluster, after: &Document) -> Result<(), Failure> {
     let after = dynamic::resolve(after, &named.config_in_force()).in_force;
     require_none(&members::try_parameters(ctx, named, &after).await)?;

@@ -33,6 +33,24 @@ fn is_placeholder(name: &str, value: &Value) -> bool {
     ManagedRepository::is_placeholder(name, &scalar_text(value))
 }
 
+/// The keys that take the place of the repository's `archive_command`.
+fn diversions(config: &Document) -> BTreeSet<String> {
+    let found = parameters::all(config)
+        .filter(|(_, name, value)| is_archiver(name) && truthy(value) && !is_placeholder(name, value));
+    found.map(|(section, name, _)| format!("postgresql.{section}.{name}")).collect()
+}
+
+pub fn is_archiver(name: &str) -> bool {
+    ["archive_command", "archive_library"].contains(&name.to_lowercase().as_str())
+}
+
+/// The agents drop no slot in a pause.
+pub fn deferred_drops(before: &Document, after: &Document) -> Vec<String> {
+    let kept = dynamic::kept_slots(after);
+    let dropped = dynamic::kept_slots(before).into_iter().filter(|(name, _)| kept.iter().all(|slot| slot.0 != *name));
+    dropped.map(|(name, _)| format!("the slot {name} is dropped only when the pause ends")).collect()
+}
+
 fn archives(config: &Document) -> bool {
     url(config).is_some()
         || parameters::all(config).any(|(_, name, value)| {
@@ -59,6 +77,8 @@ pub fn losses(before: &Document, after: &Document) -> Vec<String> {
     }
     if let Some((old, new)) = url(before).zip(url(after)) {
         losses.extend((old != new).then(|| format!("leaving the backups in {old}")));
+        let diverting = &diversions(after) - &diversions(before);
+        losses.extend(diverting.iter().map(|key| format!("diverting WAL from {new} with {key}")));
         let is_lower = retention(before).into_iter().zip(retention(after)).any(|(old, new)| new < old);
         losses.extend(is_lower.then(|| "expiring backups with a lower backup.retention".to_owned()));
     }

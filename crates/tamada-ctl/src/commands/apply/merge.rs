@@ -21,6 +21,8 @@ const CITUS_RULE: &str = "hostssl all all all scram-sha-256 clientcert=verify-ca
 pub struct Merge {
     is_complete: bool,
     has_repository: bool,
+    /// The cluster already has a repository, and the file does not omit it.
+    keeps_repository: bool,
     prunes: bool,
     pub after: Document,
     pub warnings: Vec<String>,
@@ -32,7 +34,9 @@ impl Merge {
     pub fn new(before: &Document, file: &Declared, prunes: bool, scope: &str, group: Option<i64>) -> Self {
         let onto = |stored: &Document| {
             let has_repository = url(&file.settings).is_some();
-            let mut merge = Self { is_complete: file.is_complete, has_repository, prunes, ..Self::default() };
+            let keeps_repository = url(before).is_some() && (has_repository || !file.is_complete);
+            let mut merge =
+                Self { is_complete: file.is_complete, has_repository, keeps_repository, prunes, ..Self::default() };
             merge.after = merge.section(&[], stored, &file.settings, file.is_complete);
             merge
         };
@@ -185,7 +189,8 @@ impl Merge {
             let rest = self.section(path, entries, &Document::new(), true);
             return (!rest.is_empty()).then(|| rest.into());
         }
-        let is_replaced = self.has_repository && ManagedRepository::is_placeholder(&name, &scalar_text(old));
+        let is_replaced = self.has_repository && ManagedRepository::is_placeholder(&name, &scalar_text(old))
+            || self.keeps_repository && effects::is_archiver(&name);
         let is_backups = path[0] == "backup" && !matches!(path, [_, "schedule", _])
             || ARCHIVING.contains(&name.as_str()) && !is_replaced;
         let is_protected = is_slot(path) || path == ["ignore_slots"] || is_backups;

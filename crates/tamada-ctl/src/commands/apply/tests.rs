@@ -110,6 +110,7 @@ fn slots_and_backups_are_removed_only_by_pruning() {
 #[test]
 fn mistakes_are_named() {
     for (text, expected) in [
+        ("{scope: a, postgresql: {bin_dir: /a}}", "a member's own configuration"),
         ("# nothing", "no settings"),
         ("ttl: 30\nttl: 40", "line 1: ttl is set again"),
         ("synchronous_mode:  # later", "has no value"),
@@ -155,6 +156,24 @@ fn a_value_that_causes_a_loss_needs_pruning() {
         assert!(errors.is_empty(), "{errors:?}");
     }
     change("backup: {retention: {full: 3}}", false).unwrap();
+}
+
+#[test]
+fn a_refused_value_is_not_called_ignored() {
+    assert!(change("ttl: 15s", false).unwrap_err().ends_with("ttl=15s is not a number of seconds"));
+}
+
+#[test]
+fn diverting_wal_from_the_repository_needs_pruning_and_undoing_that_does_not() {
+    let good = config("backup: {repository: /r, pgbackrest: {stanza: s}}");
+    for (section, name) in [("parameters", "archive_command"), ("parameters_primary", "Archive_Library")] {
+        let with = |value: &str| format!("postgresql: {{{section}: {{{name}: {value}}}}}");
+        assert!(merged(&good, &with("other"), false).err().unwrap().contains("diverting WAL"));
+        let diverted = merged(&good, &with("other"), true).unwrap().after;
+        for text in [file::export(&good, false), with("null")] {
+            assert_eq!(parameters::all(&merged(&diverted, &text, false).unwrap().after).count(), 0, "{text}");
+        }
+    }
 }
 
 #[test]
