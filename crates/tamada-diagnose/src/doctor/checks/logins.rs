@@ -80,8 +80,8 @@ pub(super) fn cure(verdict: Verdict, purposes: &BTreeSet<&str>) -> String {
     });
     match verdict {
         Verdict::WrongPassword => format!(
-            "{rotate}. Without secrets.key, first run sudo tamada init migrate on each host, or correct \
-             postgresql.authentication there and reload"
+            "{rotate}. Without secrets.key, first run sudo tamada init migrate on each host. If the member has the \
+             wrong password instead, correct its postgresql.authentication, or the password_file named there, and reload"
         ),
         Verdict::NotAdmitted => "check that the role exists and has LOGIN, and admit it from every member: see \
                                  tamadactl hba list, or postgresql.pg_hba if it is in the hosts' files"
