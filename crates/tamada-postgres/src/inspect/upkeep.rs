@@ -20,18 +20,22 @@ const SERVER: &str = "SELECT current_setting('archive_mode') = 'always' \
         WHERE checkpoint_time < now() - 3 * current_setting('checkpoint_timeout')::interval) END \
     FROM pg_catalog.pg_stat_archiver";
 
-/// `failover` exists from PostgreSQL 17. The sixth column is the position of a slot whose first segment is missing.
-const SLOTS: &str = "SELECT slot_name, active, retained, \
+/// `failover` exists from PostgreSQL 17. The sixth column is the position of a slot that lacks any completed
+/// segment. `tamada free-space` leaves unarchived segments, and the `.backup` and `.partial` files of removed ones.
+const SLOTS: &str = "WITH present AS MATERIALIZED (SELECT DISTINCT \
+        pg_wal_lsn_diff((substr(file, 9, 8) || '/0')::pg_lsn, '0/0') \
+        + ('x' || substr(file, 17))::bit(32)::bigint * pg_size_bytes(current_setting('wal_segment_size')) AS start \
+        FROM pg_ls_dir('pg_wal') AS file WHERE file ~ '^[0-9A-F]{24}$') \
+    SELECT slot_name, active, retained, \
     to_json(slot) ->> 'wal_status' = 'lost', \
     CASE WHEN slot_type = 'logical' AND NOT temporary AND NOT pg_is_in_recovery() THEN coalesce( \
         to_json(slot) ->> 'failover' = 'true' AND current_setting('synchronized_standby_slots', true) <> '', false) END, \
-    CASE WHEN NOT active AND retained > segment AND NOT EXISTS (SELECT FROM pg_ls_dir('pg_wal') AS file \
-        WHERE substr(file, 9, 16) = lpad(split_part(restart_lsn::text, '/', 1), 8, '0') \
-            || lpad(upper(to_hex(((restart_lsn - '0/0'::pg_lsn) % 4294967296)::bigint / segment)), 8, '0')) \
-        THEN restart_lsn END, restart_lsn \
+    CASE WHEN NOT active AND oldest < newest THEN (SELECT restart_lsn FROM present \
+        WHERE start >= oldest AND start < newest HAVING count(*) * segment < newest - oldest) END, restart_lsn \
     FROM pg_catalog.pg_replication_slots AS slot, pg_size_bytes(current_setting('wal_segment_size')) AS segment, \
         pg_wal_lsn_diff(CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_lsn() END, \
-            restart_lsn) AS retained \
+            restart_lsn) AS retained, pg_wal_lsn_diff(restart_lsn, '0/0') AS needed, \
+        LATERAL (SELECT div(needed, segment) * segment, div(needed + retained, segment) * segment) AS span (oldest, newest) \
     ORDER BY 1";
 
 /// The parameter and the column `failover` exist from PostgreSQL 17.
@@ -57,16 +61,17 @@ pub struct Upkeep {
 }
 
 impl Postgres {
-    /// Searches once for each start of the agent or the server. Otherwise a leader would publish a logical slot that
-    /// `tamada free-space` has given up as usable, until the next diagnostics.
+    /// Searches once for each start of the agent or the server, and when streaming begins or ends. Otherwise a member
+    /// would publish a logical slot that `tamada free-space` has given up as usable, until the next diagnostics.
     pub(crate) async fn find_slots_without_wal(
         &self,
         client: &mut Client,
         postmaster: i32,
         live: &Live,
     ) -> Result<(), PgError> {
-        let searched = self.0.server.with(|server| server.slot_copies.searched_postmaster.replace(postmaster));
-        if searched != Some(postmaster) && live.slots.iter().any(|slot| slot.logical) {
+        let now = (postmaster, live.is_streaming());
+        let searched = self.0.server.with(|server| server.slot_copies.last_search.replace(now));
+        if searched != Some(now) && live.slots.iter().any(|slot| slot.logical) {
             let rows = match client.query(SLOTS).await {
                 Err(ClientError::Refused { .. }) => return Ok(()),
                 rows => rows?.concat(),

@@ -12,10 +12,10 @@ pub(crate) struct SlotCopies {
     pub proofs: CopyProofs,
     /// Why PostgreSQL refused to create a slot in the last round, by `slots.NAME`.
     pub refused: PendingConfiguration,
-    /// The `restart_lsn` of each slot whose first segment the last search did not find.
+    /// The `restart_lsn` of each slot that lacked a segment in the last search.
     pub without_wal: Vec<Lsn>,
-    /// The postmaster whose slots a probe has searched for missing WAL.
-    pub searched_postmaster: Option<i32>,
+    /// The postmaster whose slots a probe has searched for missing WAL, and whether it was streaming.
+    pub last_search: Option<(i32, bool)>,
     /// The lost slots that this primary had. If one is gone, the operator has dropped it to get a new one.
     pub(super) seen_lost: BTreeSet<String>,
     /// When to try again to make a failover slot of each slot for which that has failed.

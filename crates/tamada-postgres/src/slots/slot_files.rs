@@ -11,11 +11,11 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
 use postgres_protocol::escape::escape_literal;
-use tamada_model::{LogicalSlot, Lsn, PgMajor, Timeline};
+use tamada_model::{LogicalSlot, Lsn, PgMajor};
 use tamada_pg_client::{Client, Row};
 
-use crate::PgError;
-use crate::inspect::wal_sample::SegmentPosition;
+use crate::inspect::{control, wal_sample};
+use crate::{PgError, wal};
 
 pub(crate) struct SlotFiles {
     pub name: String,
@@ -144,14 +144,16 @@ fn sync(directory: &Path) -> io::Result<()> {
     File::open(directory)?.sync_all()
 }
 
-/// Whether `pg_wal` has the segment with this position, on any timeline.
-pub(crate) fn has_wal(data_dir: &Path, place: Lsn, segment_size: Option<u64>) -> bool {
-    let Some(wanted) = segment_size.and_then(|size| SegmentPosition::at(place, size)) else { return false };
-    let wanted = wanted.file_name(Timeline::FIRST);
-    let files = fs::read_dir(data_dir.join("pg_wal")).into_iter().flatten().flatten();
-    files
-        .filter_map(|entry| entry.file_name().into_string().ok())
-        .any(|name| name.len() == 24 && name.ends_with(&wanted[8..]))
+/// Whether `pg_wal` has every segment from this position to the last checkpoint's redo point, on any timeline. No later
+/// segment is ever removed.
+pub(crate) fn has_wal(data_dir: &Path, from: Lsn, segment_size: Option<u64>) -> bool {
+    let size = segment_size.filter(|size| *size > 0);
+    let (Some(size), Ok(names), Ok(redo)) = (size, wal::segments(data_dir), control::read_redo(data_dir)) else {
+        return false;
+    };
+    let number = |lsn: Lsn| lsn.bytes() / size;
+    let present: BTreeSet<_> = names.iter().filter_map(|name| wal_sample::start_of(name, size)).map(number).collect();
+    (number(from)..=number(redo.max(from))).all(|segment| present.contains(&segment))
 }
 
 #[cfg(test)]

@@ -57,6 +57,39 @@ fn a_logical_consumer_misses_nothing_in_a_failover() {
     wait("the old primary has the slot, too", || has_slot(&cluster, 0));
 }
 
+#[test]
+fn a_slot_with_a_gap_in_its_wal_is_unusable() {
+    let mut cluster = with_consumer(&json!({"wal_level": "logical", "wal_receiver_status_interval": "1s"}));
+    cluster.start(1);
+    cluster.wait_for_cluster(1);
+    let sql = |index, query: &str| wait(query, || cluster.sql(index, query).ok());
+    let remove_later_segment = |index| {
+        let switch = |_| {
+            sql(0, "insert into t values (1)");
+            sql(0, "select pg_walfile_name(pg_switch_wal())")
+        };
+        let [_, segment, _] = [(); 3].map(switch);
+        sql(0, "checkpoint");
+        let replayed = format!("select pg_last_wal_replay_lsn() >= '{}'", sql(0, "select pg_current_wal_lsn()"));
+        wait("the standby has the checkpoint", || (sql(1, &replayed) == "t").then_some(()));
+        sql(1, "checkpoint");
+        let path = cluster.data_dir(index).join("pg_wal").join(segment);
+        std::fs::rename(&path, path.with_extension("partial")).expect("the slot retains it");
+    };
+    let doctor_says = |text| wait(text, || cluster.ctl(0, &["doctor"]).0.find(text));
+    sql(0, "create table t (n int)");
+    wait("the standby has a usable copy", || {
+        consume(&cluster, 0).ok()?;
+        cluster.log(1).find("Logical slot cdc has a usable copy here")
+    });
+
+    remove_later_segment(1);
+    doctor_says("b has no usable copy of the logical slot cdc");
+
+    remove_later_segment(0);
+    doctor_says("the logical slot cdc on a is lost");
+}
+
 /// A backup tool has read more of the old leader's WAL than the new leader has. It needs the new timeline from its
 /// start.
 #[test]
