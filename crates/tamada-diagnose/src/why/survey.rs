@@ -11,7 +11,7 @@ use tamada_api::client::Client;
 use tamada_api::client::member::endpoint;
 use tamada_dcs::DcsError;
 use tamada_dcs_backends::embedded::remote_client;
-use tamada_model::{Cluster, Code, MemberName, Severity};
+use tamada_model::{Cluster, Code, MemberName};
 use tamada_net::Detail;
 use tamada_net::clock::Deadline;
 use tamada_raft::StoreStatus;
@@ -50,7 +50,7 @@ pub struct Survey {
     pub store: Option<StoreStatus>,
     /// Each virtual IP that the running leader should have and does not, with the cause.
     pub missing_addresses: Vec<(String, String)>,
-    /// The cause and the hint for each member that is not healthy and has a full disk.
+    /// The cause and the hint for each member that has a full disk.
     pub full_disks: BTreeMap<MemberName, (String, String)>,
 }
 
@@ -137,14 +137,12 @@ impl Survey {
         (survey, urls)
     }
 
-    /// A full disk shows as any of many failures, also of the embedded store.
+    /// A full disk shows as any of many failures, also of the embedded store, or as none: a standby that cannot receive
+    /// WAL still runs.
     async fn find_full_disks(&self, client: &Client, urls: Urls) -> BTreeMap<MemberName, (String, String)> {
         let mut requests = JoinSet::new();
         for (name, url) in urls {
-            let (Some(Response::Why(why)), Some(url)) = (self.members.get(&name), url) else { continue };
-            if why.member.severity == Severity::Ok.text() {
-                continue;
-            }
+            let (Some(Response::Why(_)), Some(url)) = (self.members.get(&name), url) else { continue };
             let client = client.clone();
             requests.spawn(async move {
                 let mut body = get(&client, &url, DIAGNOSTICS_PATH, DIAGNOSTICS_ROUND).await.ok()?;
