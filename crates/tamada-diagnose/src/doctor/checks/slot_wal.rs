@@ -89,7 +89,10 @@ fn retention(input: &Input<'_>, member: &str, server: &Server, slot: &Slot, find
         size(server.max_wal_bytes)
     );
     message.extend(limit.map(|limit| format!(", and the slot is given up at {}", size(limit))));
-    let hint = of_member(input, &slot.name).unwrap_or_else(|| {
+    if limit > server.max_slot_wal_bytes {
+        message += " (wal_keep_size, which exceeds max_slot_wal_keep_size)";
+    }
+    let hint = of_member(input, &slot.name).or_else(|| of_copy(input, member, slot)).unwrap_or_else(|| {
         let (more_time, bound) = match limit {
             Some(_) => (", and raise max_slot_wal_keep_size if that takes longer", ""),
             None => ("", " No limit protects the disk: set max_slot_wal_keep_percent or max_slot_wal_keep_size."),
@@ -98,6 +101,19 @@ fn retention(input: &Input<'_>, member: &str, server: &Server, slot: &Slot, find
         format!("repair its consumer{more_time}; or {drop}.{bound} On a host whose disk is full, first run: {COMMAND}")
     });
     findings.add(Status::Warning, Code::SlotRetainsWal, message).on(member).about(&slot.name).hint(hint);
+}
+
+/// The hint for a copy whose original retains little. That may be a new slot, which has just replaced a lost one.
+fn of_copy(input: &Input<'_>, member: &str, slot: &Slot) -> Option<String> {
+    let leader = input.leader().filter(|it| it.diagnostics.as_ref().is_ok_and(|it| it.facts.server.is_ok()))?;
+    let is_managed = !input.is_leader(member) && !slot.active && !input.cluster.settings.pause;
+    (is_managed && is_copy(input, &slot.name)).then(|| {
+        format!(
+            "only this copy is behind, so keep the leader's slot. If the copy is not advanced or replaced soon, run \
+             CHECKPOINT on {}, then on {member}, and read the log of {member}",
+            leader.name
+        )
+    })
 }
 
 /// The hint for a member's slot, which the agents would only create again.

@@ -619,6 +619,9 @@ fn a_slot_is_named_at_half_of_its_limit() {
     assert!(case.findings().is_empty());
     case.server(0).max_slot_wal_bytes = Some(200 << 20);
     assert!(case.message("slots").contains("is given up at 200"));
+    case.server(0).max_slot_wal_bytes = Some(64 << 20);
+    case.server(0).wal_keep_bytes = Some(128 << 20);
+    assert!(case.message("slots").contains("is given up at 128.0 MB (wal_keep_size"));
 }
 
 #[test]
@@ -630,6 +633,9 @@ fn a_copy_of_a_slot_is_named_only_for_its_own_lag() {
     assert_eq!(case.findings(), ["warning slot-retains-wal"]);
     case.server(0).slots[0].retained_bytes = 0;
     assert!(case.message("slots").contains("etl on b"));
+    case.server(0).slots[0].held = Some(true);
+    let outcomes = format!("{:?}", case.outcomes());
+    assert!(outcomes.contains("only this copy is behind") && !outcomes.contains("drop it"), "{outcomes}");
 }
 
 #[test]
