@@ -47,8 +47,8 @@ fn report(freed: &FreedSpace, give_up: &[String]) -> ExitCode {
     println!("Removed {} of WAL; the disk of pg_wal has {} free.", size(freed.removed_bytes), size(freed.free_bytes));
     for slot in &freed.given_up {
         println!(
-            "The slot {slot} has lost its WAL on this member. Unless it is a member's slot, drop it, or it fills \
-             the disk again."
+            "The slot {slot} has lost its WAL on this member. Unless it is a member's slot, or a copy of one that \
+             still works on the leader, drop it, or it fills the disk again."
         );
     }
     if freed.missing_bytes > 0 {
