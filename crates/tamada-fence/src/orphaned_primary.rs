@@ -3,8 +3,8 @@
 //! The earlier agent's lease will end, and another member may be promoted. The primary is therefore stopped before a
 //! full lease has passed since this agent began to wait, as a leader that cannot renew would do.
 //!
-//! This agent does not know how much of the old lease was left. The earlier agent's guard does, and acts first. Without
-//! a guard, two primaries may be writable in the meantime.
+//! The earlier agent's guard knows how much of the old lease was left, and acts first. If it was killed too, this agent
+//! takes the deadline from its file. With the guard off, two primaries may be writable in the meantime.
 
 use std::pin::pin;
 use std::time::Duration;

@@ -14,7 +14,7 @@ use tamada_dcs::DcsError;
 use tamada_dcs::name::Name;
 use tamada_diagnose::ForeignData;
 use tamada_fence::data_dirs::patroni_of;
-use tamada_fence::orphaned_primary;
+use tamada_fence::{guard, orphaned_primary};
 use tamada_log as log;
 use tamada_model::{Cluster, Code, Mono};
 use tamada_net::clock;
@@ -60,7 +60,11 @@ pub struct DcsWait<'a> {
 
 impl<'a> DcsWait<'a> {
     pub fn new(configuration: &'a mut Configuration, postgres: &'a Postgres, log: &'a log::Handle) -> Self {
-        let lease = HeldLease::from_dcs(clock::now().mono, configuration.checked().settings.lock_ttl());
+        let CheckedConfig { settings, postgres: config, .. } = configuration.checked();
+        let (end, now) = (guard::unguarded_lease_end(&config.data_dir), clock::now().mono);
+        // After a lease that ended long ago, Patroni may have supervised the primary.
+        let left = end.filter(|end| *end + settings.ttl >= now).map_or(Duration::MAX, |end| now.until(end));
+        let lease = HeldLease::from_dcs(now, settings.lock_ttl().min(left));
         Self { configuration, postgres, log, lease, spares_primary: false, logged: None }
     }
 
@@ -69,6 +73,11 @@ impl<'a> DcsWait<'a> {
         systemd::notify_status("waiting for the DCS");
         let mut claimant = Claimant::new(self.checked()).await?;
         let Some(mut dcs) = self.open_and_adopt(signals).await? else { return Ok(None) };
+        // Only an inherited lease is this short. Once its time is up, the first read would have no limit.
+        if self.lease.ttl < self.checked().settings.lock_ttl() && self.time_left().is_zero() && self.may_stop_primary()
+        {
+            self.stop_primary("demoting self because the previous agent's lease ends, and its guard is gone").await;
+        }
         loop {
             let timeout =
                 read_timeout(self.checked().settings.retry_timeout, self.logged.is_some(), dcs.embedded.is_some());

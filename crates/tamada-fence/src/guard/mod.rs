@@ -32,6 +32,6 @@ mod alloc_counter;
 
 pub use addresses::{Address, AddressDeadlines};
 pub use controller::GuardController;
-pub use previous::is_armed_for;
+pub use previous::{is_armed_for, unguarded_lease_end};
 pub use process::{Process, boot_id, command_lines};
 pub use run::run;

@@ -10,6 +10,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use rustix::process::Signal;
+use tamada_model::Mono;
 
 use super::process::{Process, boot_id, command_lines};
 use super::process_handle::ProcessHandle;
@@ -29,6 +30,15 @@ pub struct PreviousGuard {
 pub fn is_armed_for(data_dir: &Path, postmaster: u32) -> bool {
     let postmaster = Process::of(postmaster.cast_signed());
     PreviousGuard::all(data_dir, postmaster).any(|guard| matches!(guard.action(), Some(Action::Fence { .. })))
+}
+
+/// When the lease of a running primary ends whose guard was killed together with its agent.
+pub fn unguarded_lease_end(data_dir: &Path) -> Option<Mono> {
+    let file = shm_file::existing(data_dir)?;
+    let shm = SharedMemory::map(&file, boot_id()).ok().filter(|shm| shm.format() == Format::Current)?;
+    let Action::Fence { ends_at, .. } = shm.command()?.action else { return None };
+    let is_guarded = shm.active_guard().is_some_and(|guard| guard.is_running());
+    (shm.postmaster()?.is_running() && !is_guarded).then_some(ends_at)
 }
 
 impl PreviousGuard {

@@ -49,6 +49,13 @@ pub fn open(data_dir: &Path) -> io::Result<ShmFile> {
     Err(failure)
 }
 
+/// The file that an earlier agent has left.
+pub fn existing(data_dir: &Path) -> Option<File> {
+    let name = name(data_dir, shm::VERSION);
+    let mut files = DIRECTORIES.into_iter().filter_map(|it| options().open(Path::new(it).join(&name)).ok());
+    files.find(|file| check_owner(file).is_ok() && file.metadata().is_ok_and(|it| it.len() >= shm::BYTES as u64))
+}
+
 pub fn is_shared_file(path: &Path) -> bool {
     path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(PREFIX.as_bytes()))
 }

@@ -11,7 +11,7 @@ use std::time::Instant;
 
 use rustix::process::Signal;
 
-use crate::cluster::{SHORT_TTL, TestCluster, server_program, signal, wait};
+use crate::cluster::{SHORT_TTL, TestCluster, Timing, poll_for, server_program, signal, wait};
 use crate::dcs::DcsKind;
 use crate::processes::{self, children, is_gone, processes_in};
 use crate::testbed::Testbed;
@@ -194,6 +194,25 @@ fn an_agent_restarted_after_the_lease_comes_back_as_a_replica() {
     cluster.start(old);
     assert_eq!(cluster.wait_for_cluster(1), new);
     wait_for_guard_state(&cluster, old, "disarmed");
+}
+
+#[test]
+fn an_agent_without_dcs_keeps_the_deadline_of_a_killed_guard() {
+    let mut cluster = TestCluster::new(DcsKind::Etcd, 2);
+    cluster.set_timing(Timing { ttl: 20, ..SHORT_TTL });
+    let (mut cluster, old, _) = start_pair(cluster, "");
+    let guard = wait_for_guard(&cluster, old, None);
+    cluster.kill_agent(old);
+    signal(guard, Signal::KILL);
+    cluster.freeze_dcs_for(old);
+    // Counted from a start this late, a whole lease would outlast the old one.
+    let stopped = poll_for(cluster.ttl() * 2 / 5, || cluster.postmaster(old).is_none().then_some(()));
+    assert_eq!(stopped, None);
+    cluster.start(old);
+    poll_for(cluster.ttl() * 3 / 5, || cluster.postmaster(old).is_none().then_some(()));
+    assert!(cluster.sql(old, "insert into t values (1)").is_err(), "{}", cluster.log(old));
+    cluster.thaw_dcs_for(old);
+    cluster.wait_for_cluster(1);
 }
 
 #[test]
