@@ -123,7 +123,8 @@ const SECTIONS: [&str; 12] = [
     "{raft: null, exhibitor: {hosts: [e1], port: 8181}}",
     "{raft: null, kubernetes: {labels: {app: pg}, use_endpoints: true, pod_ip: 10.0.0.1, ports: [{port: 5432}]}}",
     "{log: {format: '%(asctime)s %(levelname)-8.5s %%: %(message)s', loggers: {tamada: DEBUG}}, watchdog: {mode: off}}",
-    "{vip: {addresses: [{address: 10.0.0.10/24, interface: eth0, role: replica, max_lag: 16MB}]}}",
+    "{vip: {addresses: [{address: 10.0.0.10/24, interface: eth0, role: replica, max_lag: 16MB}], \
+      programs: {address: db.example.com, claim: '/bin/dns claim', check: '/bin/dns check', environment: {A: b}}}}",
     "{router: {read_write: '*:5000', read_only: '[::]:5001'}, tags: {nofailover: false, failover_priority: 2}}",
     "{pgbouncer: {consoles: ['host=10.0.0.5 port=6432 user=admin']}, notify: {webhook: 'https://example.org/hook'}}",
     "{backup: {pgbackrest: {stanza: main, options: {process-max: 2}}}, restapi: {allowlist: [10.0.0.0/24]}}",
