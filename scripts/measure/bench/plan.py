@@ -16,6 +16,7 @@ from .scenarios import (
     false_failovers,
     fast_failover,
     idle,
+    idle_routers,
     major_upgrade,
     outages,
     pgbouncer,
@@ -119,6 +120,8 @@ def _with_init(scenarios: Collection[str], systems: Collection[System], has_base
         cases = ["idle-agent", "idle-compared"] if compares else ["idle-agent"]
         baseline = [Job("idle-baseline-tamada", defaults.idle_baseline)] if compares else []
         planned.append(side_by_side("idle-agent", partial(defaults.idle_agent, cases)) + baseline)
+        if System.TAMADA in systems:
+            planned.append([Job("idle-routers-tamada", idle_routers.leader)])
     if "commit-latency" in scenarios and System.TAMADA in systems:
         planned.append([Job("commit-latency-tamada", defaults.commit_latency)])
     return planned

@@ -170,7 +170,7 @@ STALLS = [
     Row("times that the clients lost the primary", "saturated", "interruptions", "", None, "Patroni"),
     Row("changes of `synchronous_standby_names`", "saturated", "sync_changes", "", None, "Patroni"),
     Row("the machine's CPU use", "saturated", "busy_percent", "%"),
-    Row("**Idle agent**: CPU time", "idle-agent", "cpu_ms_per_s", "ms/s", None, "Patroni"),
+    Row("**Idle agent**: CPU time", "idle-agent", "cpu_ms_per_s", "ms/s", Target(None), "Patroni"),
     Row(
         "the same, beside an earlier release",
         "idle-compared",
@@ -180,6 +180,14 @@ STALLS = [
         "earlier release",
         other_case="idle-baseline",
     ),
+    Row("the same, with one node of the DCS", "idle-agent", "with_dcs_ms_per_s", "ms/s", None, "Patroni + etcd"),
+    Row("the busiest agent", "idle-agent", "most_cpu_ms_per_s", "ms/s", None, "Patroni"),
+    Row("floor: a query and a lease renewal per second", "idle-routers", "agent_floor", "ms/s"),
+    Row("**Idle leader, with a router on each member**: CPU time", "idle-routers", "cpu_ms_per_s", "ms/s", Target(10)),
+    Row("floor: also three checks sent and three answered", "idle-routers", "floor", "ms/s"),
+    Row("each further router from `init client`", "idle-further-client", "cpu_ms_per_s", "ms/s", Target(1)),
+    Row("each further router on the DCS", "idle-further-dcs", "cpu_ms_per_s", "ms/s", Target(1)),
+    Row("floor: one check answered", "idle-routers", "router_floor", "ms/s"),
 ]
 
 

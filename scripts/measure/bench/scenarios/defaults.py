@@ -11,7 +11,8 @@ from ..cluster import POSTGRES_PORT
 from ..init_cluster import InitCluster
 from ..job import Environment
 from ..model import Sample, System
-from .resources import usage_per_member
+from ..usage import cpu_seconds
+from .resources import IDLE_SECONDS, usage_per_member
 
 CLIENT_COUNTS = (1, 4)
 
@@ -19,10 +20,15 @@ CLIENT_COUNTS = (1, 4)
 def idle_agent(cases: Sequence[str], system: System, env: Environment) -> Iterator[Sample]:
     cluster = InitCluster(env, system)
     cluster.bootstrap()
+    # With the embedded store, that host runs nothing.
+    etcd = cluster.dcs_host.pids()
     # The first period has the work that follows a bootstrap.
     usage_per_member(cluster)
     for _ in range(env.settings.runs):
+        before = sum(map(cpu_seconds, etcd))
         values = usage_per_member(cluster)
+        etcd_ms_per_s = (sum(map(cpu_seconds, etcd)) - before) * 1000 / IDLE_SECONDS
+        values["with_dcs_ms_per_s"] = values["cpu_ms_per_s"] + etcd_ms_per_s
         yield from (Sample(case, system, values) for case in cases)
 
 

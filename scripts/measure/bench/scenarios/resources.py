@@ -15,12 +15,12 @@ from ..usage import cpu_seconds, pss_mib
 IDLE_SECONDS = 10
 
 
-def idle_usage(*groups: Sequence[int]) -> list[tuple[float, float]]:
+def idle_usage(*groups: Sequence[int], seconds: int = IDLE_SECONDS) -> list[tuple[float, float]]:
     """For each group of processes, the sums of CPU time in ms per second and of PSS in MiB."""
     before = [sum(map(cpu_seconds, pids)) for pids in groups]
-    time.sleep(IDLE_SECONDS)
+    time.sleep(seconds)
     return [
-        ((sum(map(cpu_seconds, pids)) - start) * 1000 / IDLE_SECONDS, sum(map(pss_mib, pids)))
+        ((sum(map(cpu_seconds, pids)) - start) * 1000 / seconds, sum(map(pss_mib, pids)))
         for pids, start in zip(groups, before, strict=True)
     ]
 
