@@ -147,7 +147,10 @@ impl Transport<'_> {
         let message = self.message(request, &address)?;
         let resolved = lookup_host((address.host.as_str(), address.port)).await.map_err(not_sent)?;
         let resolved: Vec<_> = resolved.filter(|candidate| self.family == Family::Any || candidate.is_ipv4()).collect();
-        if let Some(mut connection) = self.pool.and_then(|pool| pool.take(&address, &resolved))
+        if address.https && self.pool.is_some_and(Pool::begin_check_of_files) {
+            self.tls.get().await.map_err(impossible)?;
+        }
+        if let Some(mut connection) = self.pool.and_then(|pool| pool.take(&address, &resolved, self.tls.version()))
             && connection.ready().await
         {
             *is_sent = true;
@@ -159,7 +162,9 @@ impl Transport<'_> {
             }
         }
         let tls = if address.https { Some(self.tls.get().await.map_err(impossible)?) } else { None };
-        let connection = connect(&address.host, &resolved, tls, deadline).await?;
+        let tls_version = self.tls.version();
+        let mut connection = connect(&address.host, &resolved, tls, deadline).await?;
+        connection.tls_version = tls_version;
         *is_sent = true;
         self.exchange(connection, &address, message).await.map_err(|error| match PeerAlert::find(&*error) {
             Some(alert) => RequestError::Unreachable(alert.into()),

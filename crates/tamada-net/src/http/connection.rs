@@ -22,6 +22,8 @@ type Driver = http1::Connection<TokioIo<Box<dyn Stream>>, Full<Bytes>>;
 
 pub struct Connection {
     pub peer: SocketAddr,
+    /// Identifies the TLS files that a pooled connection was made with.
+    pub(super) tls_version: Option<u64>,
     age: Stopwatch,
     sender: http1::SendRequest<Full<Bytes>>,
     /// `None` once the connection has ended.
@@ -31,7 +33,7 @@ pub struct Connection {
 impl Connection {
     pub async fn new(stream: Box<dyn Stream>, peer: SocketAddr) -> hyper::Result<Self> {
         let (sender, driver) = http1::handshake(TokioIo::new(stream)).await?;
-        Ok(Self { peer, age: Stopwatch::start(), sender, driver: Some(Box::pin(driver)) })
+        Ok(Self { peer, tls_version: None, age: Stopwatch::start(), sender, driver: Some(Box::pin(driver)) })
     }
 
     pub fn age(&self) -> Duration {

@@ -65,6 +65,11 @@ impl<T: FromFiles> Reloading<T> {
         &self.0.options
     }
 
+    /// Changes when [`Self::get`] loads other files.
+    pub(crate) fn version(&self) -> Option<u64> {
+        locked(&self.0.loaded).as_ref().map(|loaded| loaded.fingerprint)
+    }
+
     /// The configuration for the next handshake. An error only if the files have never been usable.
     pub async fn get(&self) -> Result<T, LoadError> {
         let current = locked(&self.0.loaded).as_ref().map(|loaded| loaded.config.clone());
