@@ -32,7 +32,7 @@ use tracing::{info, warn};
 use self::check::Probe;
 use self::decide::{Decision, decide};
 pub use self::members::{KnownMembers, MemberError, Members, try_members};
-use self::pace::{MIN_INTERVAL, Pace};
+use self::pace::{MIN_INTERVAL, Pace, end_of_pause};
 use self::reason::Reason;
 use self::source::Reading;
 pub use self::source::Source;
@@ -47,6 +47,7 @@ pub struct Follower {
     scope: Arc<str>,
     topology: Topology,
     decision: Decision,
+    started_at: Mono,
     changed_at: Mono,
     /// How the last read failed.
     read_failure: Option<Discriminant<Reading>>,
@@ -70,9 +71,10 @@ struct Schedule {
 
 impl Schedule {
     /// `None` while a request runs.
-    fn due(&self, interval: Duration) -> Option<Mono> {
+    fn due(&self, interval: Duration, origin: Mono, tick: Duration) -> Option<Mono> {
         let pause = if self.is_requested { MIN_INTERVAL } else { interval };
-        (!self.is_running).then(|| self.ended_at.map_or(Mono::default(), |ended| ended + pause))
+        (!self.is_running)
+            .then(|| self.ended_at.map_or(Mono::default(), |ended| end_of_pause(ended, pause, origin, tick)))
     }
 
     /// Returns whether the request was asked for.
@@ -102,6 +104,7 @@ impl Follower {
             scope: cluster.scope.into(),
             topology,
             decision: Decision::default(),
+            started_at: mono(),
             changed_at: mono(),
             read_failure: None,
             read: Schedule::default(),
@@ -188,11 +191,12 @@ impl Follower {
             expects_takeover: self.leader_host.is_down(),
         };
         let mut wake = now + policy.check_interval;
-        let mut is_due = |due: Option<Mono>| {
+        let mut is_due = |schedule: &Schedule, interval| {
+            let due = schedule.due(interval, self.started_at, policy.check_interval);
             wake = due.filter(|due| *due > now).map_or(wake, |due| wake.min(due));
             due.is_some_and(|due| due <= now)
         };
-        if is_due(self.read.due(pace.read_interval())) {
+        if is_due(&self.read, pace.read_interval()) {
             self.read.begin();
             let (source, has_failed) = (self.source.clone(), topology.lock == Lock::Unknown);
             self.tasks.spawn(async move { Done::Read { began: now, reading: source.read(has_failed).await } });
@@ -200,16 +204,18 @@ impl Follower {
         self.checks.retain(|name, schedule| schedule.is_running || topology.nodes.contains_key(name));
         for (name, node) in &topology.nodes {
             let schedule = self.checks.entry(name.clone()).or_default();
-            if !is_due(schedule.due(pace.check_interval(name))) {
+            if !is_due(schedule, pace.check_interval(name)) {
                 continue;
             }
+            let is_suspect = schedule.begin();
             let probe = Probe {
                 client: self.client.clone(),
                 scope: self.scope.clone(),
                 name: name.clone(),
                 key: node.key.clone(),
                 address: node.address,
-                is_suspect: schedule.begin(),
+                is_suspect,
+                idle_interval: (!is_suspect && pace.is_idle(node)).then_some(policy.check_interval),
                 leader_position: topology.leader_position(),
                 timeout: policy.check_timeout,
             };

@@ -27,9 +27,10 @@ impl<D: AgentHandle> Server<D> {
                 let requested_at = self.agent.now().mono;
                 match endpoint {
                     Read::Status => self.refresher.refresh(&self.agent, Freshness::of_status).await,
-                    Read::Health | Read::Readiness => {
-                        self.refresher.refresh(&self.agent, Freshness::of_health_check).await
+                    Read::Health => {
+                        self.refresher.refresh_health(&self.agent, &Query::parse(request.uri().query())).await
                     }
+                    Read::Readiness => self.refresher.refresh(&self.agent, Freshness::of_health_check).await,
                     Read::Metrics => self.refresher.refresh_metrics(&self.agent).await,
                     Read::Liveness | Read::Cluster | Read::History | Read::Config | Read::Failsafe | Read::Why => {}
                     Read::Progress | Read::OpenApi | Read::Upgrade => {}

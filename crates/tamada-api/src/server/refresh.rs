@@ -9,6 +9,7 @@ use std::time::Duration;
 use tamada_model::{Mono, Probe, Report, Timeline, peer_timeout};
 use tamada_wire::rest::StatusView;
 
+use super::query::Query;
 use super::{AgentHandle, health};
 
 /// Peers compare the WAL positions of `GET /patroni` in the leader race. With an old position, this member would lose to
@@ -51,6 +52,12 @@ impl Freshness {
     }
 }
 
+/// Whether the HA cycle probes at least this often, and is on time. A router learns of a change from its watch then.
+fn is_probed_every(interval: Duration, report: &Report, now: Mono) -> bool {
+    let facts = report.postgres.as_ref().filter(|facts| facts.probe.live().is_some());
+    report.loop_wait <= interval && facts.is_some_and(|facts| now.since(facts.observed_at) < report.loop_wait)
+}
+
 /// Under quorum commit a standby's position is a vote, and must cover every commit that the standby has confirmed.
 fn is_voter(report: &Report) -> bool {
     report.is_quorum_mode && !report.role.is_primary()
@@ -86,6 +93,14 @@ impl Refresher {
             Some(_) => {}
             // If PostgreSQL hangs, the page shows the last known facts.
             None => drop(tokio::time::timeout(timeout, agent.refresh_status(leader_timeline)).await),
+        }
+    }
+
+    /// The same for a health check, whose client may be content with the HA cycle's probe.
+    pub async fn refresh_health(&self, agent: &impl AgentHandle, query: &Query) {
+        let interval = query.get("interval_ms").and_then(|ms| ms.parse().ok()).map(Duration::from_millis);
+        if !interval.is_some_and(|interval| is_probed_every(interval, &agent.report(), agent.now().mono)) {
+            self.refresh(agent, Freshness::of_health_check).await;
         }
     }
 
@@ -161,6 +176,19 @@ mod tests {
             };
             let waits = (0..3).filter(|_| check().is_pending()).count();
             assert_eq!((waits, agent.probes.load(Ordering::Relaxed)), (expected_waits, expected_probes), "{age} ms");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_check_causes_no_probe_if_the_ha_cycle_is_on_time_and_as_frequent() {
+        let cycle = fixture::standby().loop_wait;
+        for (age, interval, expected_probes) in
+            [(cycle / 2, cycle, 0), (cycle, cycle * 2, 1), (cycle / 3, cycle / 2, 1)]
+        {
+            let agent = SlowAgent { age, probes: Arc::default() };
+            let query = Query::parse(Some(&format!("interval_ms={}", interval.as_millis())));
+            Refresher::default().refresh_health(&agent, &query).await;
+            assert_eq!(agent.probes.load(Ordering::Relaxed), expected_probes, "{age:?} {interval:?}");
         }
     }
 

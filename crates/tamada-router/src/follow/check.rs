@@ -32,6 +32,8 @@ pub struct Probe {
     pub address: Option<SocketAddr>,
     /// A client's connection failed, so another address of the host name may work better.
     pub is_suspect: bool,
+    /// The interval of the checks, if the member may answer from a probe of that age.
+    pub idle_interval: Option<Duration>,
     pub leader_position: Lsn,
     pub timeout: Duration,
 }
@@ -89,7 +91,8 @@ impl Probe {
     async fn request_status(&self) -> Result<Status, RestError> {
         let api_url = self.key.api_url.as_deref();
         let api_url = api_url.ok_or_else(|| RestError::NoResponse("it publishes no api_url".to_owned()))?;
-        let url = format!("{}/leader", base_url(api_url));
+        let query = self.idle_interval.map(|interval| format!("?interval_ms={}", interval.as_millis()));
+        let url = format!("{}/leader{}", base_url(api_url), query.unwrap_or_default());
         let response = self.client.poll(&url, self.timeout).await;
         let response = response.map_err(|error| RestError::NoResponse(error.to_string()))?;
         let body = MemberStatus::parse(&response.body).unwrap_or_default();
@@ -167,6 +170,7 @@ mod tests {
             key: Member { conn_url, ..Member::default() }.into(),
             address: old.local_addr().ok(),
             is_suspect: false,
+            idle_interval: None,
             leader_position: Lsn::ZERO,
             timeout: Duration::from_secs(60),
         };

@@ -23,6 +23,13 @@ const IDLE_READ_INTERVAL: Duration = Duration::from_secs(10);
 /// A member that no port needs is checked this many times less often.
 const UNUSED_FACTOR: u32 = 10;
 
+/// The end of a pause. One of at least a `tick` is shortened to end a whole number of ticks after `origin`, so that the
+/// routine requests share one wake-up.
+pub fn end_of_pause(start: Mono, pause: Duration, origin: Mono, tick: Duration) -> Mono {
+    let excess = (start + pause).since(origin).as_nanos().checked_rem(tick.as_nanos()).filter(|_| pause >= tick);
+    start + (pause - Duration::from_nanos(excess.unwrap_or(0) as u64)).max(MIN_INTERVAL)
+}
+
 pub struct Pace<'a> {
     pub topology: &'a Topology,
     pub decision: &'a Decision,
@@ -45,6 +52,13 @@ impl Pace<'_> {
             }
             Some(_) | None => self.policy.check_interval,
         }
+    }
+
+    /// Whether a routine check needs no new probe of PostgreSQL: the watch reports a change of state, and the member has all
+    /// WAL that the router knows of, so an older position cannot look like lag.
+    pub fn is_idle(&self, node: &Node) -> bool {
+        let has_all_wal = node.reported().is_some_and(|status| status.position >= self.topology.leader_position());
+        self.is_steady() && node.is_watched && node.is_idle && has_all_wal
     }
 
     pub fn read_interval(&self) -> Duration {

@@ -64,6 +64,8 @@ pub struct Node {
     pub denied_writes: bool,
     /// At its last check it had lacked some of the leader's WAL for too long.
     pub lacks_wal: bool,
+    /// Its last two checks found the same WAL position.
+    pub is_idle: bool,
     /// The router watches its agent, which announces a planned stop in time.
     pub is_watched: bool,
     pub announced_stop_at: Option<Mono>,
@@ -233,7 +235,10 @@ impl Topology {
                 self.wal.record(status.timeline, status.position, check.ended);
             }
         }
+        let position = |node: &Node| node.reported().map(|status| status.position);
+        let before = position(node);
         (node.check, node.address) = (Some(check), address);
+        node.is_idle = before.is_some() && position(node) == before;
     }
 
     fn set_lock(&mut self, lock: Lock, now: Mono) {
@@ -256,6 +261,7 @@ impl Topology {
                 check: None,
                 denied_writes: false,
                 lacks_wal: false,
+                is_idle: false,
                 is_watched: false,
                 announced_stop_at: None,
                 seen_at: now,

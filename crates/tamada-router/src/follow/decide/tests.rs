@@ -5,7 +5,7 @@ use tamada_model::{Cluster, FailoverRequest, KeyVersion, Lsn, Member, Role, Site
 use tamada_wire::rest::TopologyDocument;
 
 use super::*;
-use crate::follow::pace::Pace;
+use crate::follow::pace::{Pace, end_of_pause};
 use crate::follow::source::Reading;
 use crate::follow::topology::Check;
 
@@ -353,4 +353,31 @@ fn replicas_in_other_sites_get_connections_only_while_no_local_one_does() {
     assert_eq!(case.read_only(), ("b".into(), "bc".into()));
     case.check("b", Health::Reported(Status { lag: WalBytes::new(101), ..status(Role::Replica, false) }));
     assert_eq!(case.read_only(), ("c".into(), "bc".into()));
+}
+
+#[test]
+fn only_a_watched_member_without_new_or_missing_wal_is_spared_a_probe() {
+    let mut case = Case::healthy();
+    let idle = |case: &Case| ["a", "b"].map(|name| case.pace(0).is_idle(&case.topology.nodes[&MemberName::new(name)]));
+    case.check("a", primary());
+    case.check("b", replica());
+    assert_eq!(idle(&case), [false, false]);
+    case.topology.nodes.values_mut().for_each(|node| node.is_watched = true);
+    assert_eq!(idle(&case), [true, true]);
+    for expected in [[false, false], [true, false]] {
+        case.check("a", Health::Reported(Status { position: Lsn::new(1), ..status(Role::Primary, true) }));
+        assert_eq!(idle(&case), expected);
+    }
+    case.lose_dcs();
+    assert_eq!(idle(&case), [false, false]);
+}
+
+#[test]
+fn routine_requests_fall_due_together_and_never_late() {
+    let (ms, at) = (Duration::from_millis, |ms| Mono::new(Duration::from_millis(ms)));
+    for (start, pause, end) in
+        [(102, 1000, 1100), (700, 1000, 1100), (700, 10_000, 10_100), (1099, 1000, 1104), (1090, 20, 1110)]
+    {
+        assert_eq!(end_of_pause(at(start), ms(pause), at(100), ms(1000)), at(end));
+    }
 }
