@@ -23,13 +23,14 @@ if importlib.util.find_spec("psycopg") is None:
 from . import driver_cases, plan
 from .dcs import Dcs
 from .driver_cases import Driver, Event, Route, Trial
-from .model import Settings, System
+from .model import BenchError, Settings, System
 from .network import PATH
 from .results import Results
 from .runner import Runner
 
 # A proxy needs two descriptors for each connection. The router reserves almost this many for the agent and for pipes.
 SPARE_DESCRIPTORS = 1200
+PUBLISHED_RUNS = 3
 
 
 def positive(text: str) -> int:
@@ -74,7 +75,7 @@ def parser() -> argparse.ArgumentParser:
     add("--outage-seconds", type=positive, default=600, help="of dcs-outage (default: %(default)s)")
     add("--scenario", action="append", choices=plan.SCENARIOS, help="may be repeated (default: all)")
     add("--system", choices=[system.value for system in System], help="default: both")
-    add("--runs", type=positive, default=3, help="repetitions (default: %(default)s)")
+    add("--runs", type=positive, default=PUBLISHED_RUNS, help="repetitions (default: %(default)s)")
     add("--failovers", type=positive, default=20, help="of fast-failover (default: %(default)s)")
     add("--switchovers", type=positive, default=20, help="switchovers through PgBouncer (default: %(default)s)")
     add(
@@ -176,6 +177,8 @@ def possible_connections(wanted: int) -> int:
 
 def main() -> int:
     options = parser().parse_args()
+    if options.publish and options.runs < PUBLISHED_RUNS:
+        sys.exit(f"the manual's figures are from {PUBLISHED_RUNS} runs; raise --runs, or leave out --publish")
     check_machine(options)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     scenarios = options.scenario or list(plan.SCENARIOS)
@@ -225,7 +228,10 @@ def main() -> int:
         finally:
             print(results.markdown(), flush=True)
     if options.publish and not results.failures:
-        results.publish(options.publish)
+        try:
+            results.publish(options.publish)
+        except BenchError as error:
+            sys.exit(str(error))
     return 1 if results.failures or results.violations() else 0
 
 

@@ -6,11 +6,13 @@ from pathlib import Path
 
 from . import chart, driver_report
 from .model import BenchError
-from .report import Table, lines
+from .report import Table, is_incomplete, lines
 
 
 def publish(docs: Path, tables: Mapping[str, Table], headline: Table) -> None:
-    """What was not measured stays as it is."""
+    """What was not measured stays as it is. Nothing is written if a figure lacks one of its runs."""
+    if titles := [row[0] for table in tables.values() for row in table if any(map(is_incomplete, row))]:
+        raise BenchError(f"nothing was published, because these rows lack runs: {'; '.join(titles)}")
     first_rows = driver_report.headline(_replace_tables(docs / "performance.md", tables)[driver_report.SECTION])
     readme = _replace_tables(docs.parent / "README.md", {"headline": first_rows + headline})["headline"]
     if svg := chart.svg(readme[len(first_rows) :]):

@@ -1,5 +1,6 @@
 """The result tables in Markdown. The benchmark's own output shows each target as met or missed; the manual does not."""
 
+import re
 from collections.abc import Sequence
 
 from .model import Sample, Settings, System
@@ -49,6 +50,10 @@ def _figure(row: Row, values: list[float], expected: int) -> str:
     return quantity(row.summarize(values), row.unit) + (
         f" ({len(values)} of {expected} runs)" if len(values) < expected else ""
     )
+
+
+def is_incomplete(figure: str) -> bool:
+    return re.search(r"\(\d+ of \d+ runs\)", figure) is not None
 
 
 def _expected_samples(row: Row, settings: Settings) -> int:
