@@ -34,6 +34,9 @@ pub(super) const QUIET: [(&str, &str); 8] = [
     ("max_slot_wal_keep_size", "-1"),
 ];
 
+/// The old server only reads its catalogs, and its start takes longer with each gigabyte of buffers.
+const SMALL_MEMORY: [(&str, &str); 2] = [("shared_buffers", "128MB"), ("huge_pages", "off")];
+
 impl Marker {
     /// The servers trust every connection, so their directory must be a new and private one.
     pub fn create_socket_dir(&self) -> Result<(), PgError> {
@@ -50,7 +53,7 @@ impl Step<'_> {
             !["--port=", "--listen_addresses=", "--cluster_name="].iter().any(|it| option.starts_with(it))
         };
         let mut options: Vec<String> = controlled::command_line(&written).into_iter().filter(is_needed).collect();
-        options.extend(QUIET.map(|(name, value)| format!("--{name}={value}")));
+        options.extend(QUIET.iter().chain(&SMALL_MEMORY).map(|(name, value)| format!("--{name}={value}")));
         options.push(format!("--config-file='{}'", self.member.conf_path().display()));
         options.push(format!("--hba_file='{}'", marker.new_dir().join("pg_hba.conf").display()));
         // With `archive_mode` off, the WAL that this server writes would be a gap in the archive after an abort.
