@@ -104,9 +104,14 @@ impl<'s> Step<'s> {
         let mut marker = self.files.run(move |config| marker.survey(config).map(|()| marker)).await?;
         self.upgrade.enter_stage(&mut marker, Building).await?;
         self.upgrade_data(&marker).await?;
-        // The manifest need not be durable, so it is written after the sync.
-        self.upgrade.with_marker(&marker, |marker| marker.enable_old().and_then(|()| marker.sync_new())).await?;
-        self.upgrade.build_manifest(&marker.data_dir, &marker.new_dir(), self.cancel).await?;
+        self.upgrade.with_marker(&marker, Marker::enable_old).await?;
+        let new = marker.new_dir();
+        // Both run to their end, so that no thread still writes when a failure is undone.
+        let (synced, built) = tokio::join!(
+            self.upgrade.with_marker(&marker, Marker::sync_new),
+            self.upgrade.build_manifest(&marker.data_dir, &new, self.cancel)
+        );
+        synced.and(built)?;
         self.end_building(marker, None).await
     }
 
