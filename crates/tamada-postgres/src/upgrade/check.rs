@@ -101,6 +101,9 @@ impl Step<'_> {
                 warnings.extend(warning);
             }
         }
+        if !plan.options.check_only {
+            self.upgrade.prefetch(is_leader, self.cancel).await?;
+        }
         if is_leader && !plan.options.check_only {
             self.upgrade.with_marker(&marker, |marker| tree::remove(&marker.trial_dir())).await?;
             trial.initdb(plan.to, &marker.new_dir()).await?;

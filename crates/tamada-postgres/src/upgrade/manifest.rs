@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
 use futures_util::future::BoxFuture;
+use tamada_net::clock::Deadline;
 use tokio::sync::mpsc;
 
 use super::MajorUpgrade;
@@ -27,6 +28,7 @@ const CHUNK_BYTES: usize = 2 << 20;
 /// For one chunk, with all retries. Clients cannot write meanwhile.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
+const PREFETCH_LIMIT: Duration = Duration::from_secs(20);
 
 /// Requests the chunk at this offset from the leader at this `api_url`. The chunk at the end is empty.
 pub type ManifestSource = Box<dyn Fn(&str, u64) -> BoxFuture<'static, Result<Bytes, FetchError>> + Send + Sync>;
@@ -39,6 +41,16 @@ pub enum FetchError {
 }
 
 impl MajorUpgrade {
+    /// Fills the kernel's cache while clients still write. The pause would otherwise have a random read for each file
+    /// that is rarely used. Fails only if the disk stalls.
+    pub(super) async fn prefetch(&self, is_leader: bool, cancel: &CancelToken) -> Result<(), PgError> {
+        let (old, deadline, cancel) = (self.files.data_dir(), Deadline::after(PREFETCH_LIMIT), cancel.clone());
+        if let Err(error) = self.files.watched(move || build::prefetch(&old, is_leader, deadline, &cancel)).await? {
+            tracing::debug!("not all data files were read ahead of the upgrade: {}", error.with_causes());
+        }
+        Ok(())
+    }
+
     /// On the leader, after `pg_upgrade --link` from `old` to `new`. Replaces an earlier manifest.
     pub(super) async fn build_manifest(&self, old: &Path, new: &Path, cancel: &CancelToken) -> Result<(), PgError> {
         let (old, new, path, cancel) = (old.to_owned(), new.to_owned(), self.manifest_path(), cancel.clone());

@@ -6,6 +6,8 @@ use std::io::{self, BufWriter};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
+use tamada_net::clock::Deadline;
+
 use super::format::{self, Entry, RelationFile, Size, Writer};
 use crate::{CancelToken, PgError};
 
@@ -37,16 +39,32 @@ pub(super) fn build(old: &Path, new: &Path, manifest: &Path, cancel: &CancelToke
             writer.add(&Entry::Tablespace { path, old: old_path(&fs::metadata(new.join(parent))?)? }, io::empty())
         } else if metadata.is_dir() {
             writer.add(&Entry::Directory { path }, io::empty())
+        } else if let Some(file) = RelationFile::parse(&path).filter(|_| metadata.nlink() > 1) {
+            let size = linked_size(&new.join(&path), &file, metadata)?;
+            writer.add(&Entry::Link { path, old: old_path(metadata)?, size }, io::empty())
         } else {
             let file = File::open(new.join(&path))?;
-            let size = Size::of(&file)?;
-            match metadata.nlink() > 1 && RelationFile::parse(&path).is_some() {
-                true => writer.add(&Entry::Link { path, old: old_path(metadata)?, size }, io::empty()),
-                false => writer.add(&Entry::File { path, size }, file),
-            }
+            writer.add(&Entry::File { path, size: Size::of(&file)? }, file)
         }
     })?;
     writer.finish().map_err(PgError::file("writing", manifest))
+}
+
+/// Reads the file only if a standby may need to know where its pages of zeros begin.
+fn linked_size(place: &Path, file: &RelationFile<'_>, metadata: &Metadata) -> io::Result<Size> {
+    let total = metadata.len();
+    if total == 0 || file.is_map() { Ok(Size { total, used: total }) } else { Size::of(&File::open(place)?) }
+}
+
+/// Reads the inodes of a running cluster, and on the leader also the pages that [`build`] will read.
+pub(super) fn prefetch(old: &Path, is_leader: bool, deadline: Deadline, cancel: &CancelToken) -> Result<(), PgError> {
+    Walk { is_running: true, ..Walk::of(old, cancel)? }.visit("", &mut |path, metadata| {
+        if let Some(file) = RelationFile::parse(path).filter(|_| is_leader && metadata.is_file()) {
+            // The relation may have been dropped or truncated meanwhile.
+            let _ = linked_size(&old.join(path), &file, metadata);
+        }
+        if deadline.has_passed() { Err(io::ErrorKind::TimedOut.into()) } else { Ok(()) }
+    })
 }
 
 fn is_tablespace(path: &str) -> bool {
@@ -57,12 +75,14 @@ fn is_tablespace(path: &str) -> bool {
 struct Walk<'w> {
     root: &'w Path,
     tablespace_prefix: String,
+    /// Files may vanish during the walk.
+    is_running: bool,
     cancel: &'w CancelToken,
 }
 
 impl<'w> Walk<'w> {
     fn of(root: &'w Path, cancel: &'w CancelToken) -> Result<Self, PgError> {
-        Ok(Self { root, tablespace_prefix: format::tablespace_prefix(root)?, cancel })
+        Ok(Self { root, tablespace_prefix: format::tablespace_prefix(root)?, is_running: false, cancel })
     }
 
     fn visit(&self, directory: &str, visit: &mut impl FnMut(&str, &Metadata) -> io::Result<()>) -> Result<(), PgError> {
@@ -78,7 +98,10 @@ impl<'w> Walk<'w> {
             let path = if directory.is_empty() { name.clone() } else { format!("{directory}/{name}") };
             let entry = place.join(name);
             let failed = || PgError::file("building the manifest at", &entry);
-            let metadata = fs::metadata(&entry).map_err(failed())?;
+            let metadata = match fs::metadata(&entry) {
+                Err(error) if self.is_running && error.kind() == io::ErrorKind::NotFound => continue,
+                read => read.map_err(failed())?,
+            };
             if metadata.is_dir() {
                 visit(&path, &metadata).map_err(failed())?;
                 self.visit(&path, visit)?;

@@ -79,6 +79,11 @@ impl<'p> RelationFile<'p> {
             (path.starts_with("base/") || path.starts_with("pg_tblspc/")) && number.parse::<u32>().is_ok();
         is_relation.then_some(Self { number, fork, is_first_segment: stem == name })
     }
+
+    /// The free space map or the visibility map, whose size may differ on a standby.
+    pub fn is_map(&self) -> bool {
+        matches!(self.fork, "fsm" | "vm")
+    }
 }
 
 /// Whether a manifest may have this entry at the top of the data directory.

@@ -107,7 +107,7 @@ impl<'c> NewCluster<'c> {
         };
         let file = RelationFile::parse(old).filter(|_| is_inside).ok_or_else(|| outside(old))?;
         let (source, target) = (self.old.join(old), self.target(path)?);
-        let is_map = matches!(file.fork, "fsm" | "vm");
+        let is_map = file.is_map();
         let size = match fs::symlink_metadata(&source) {
             Ok(metadata) if metadata.is_file() => metadata.len(),
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),

@@ -119,6 +119,17 @@ fn only_what_is_not_wal_logged_may_differ() {
 }
 
 #[test]
+fn a_vanished_file_fails_the_manifest_but_not_the_prefetch() {
+    let members = Members::new("vanished");
+    members.relation(["base/5/9"; 2], &[1], None);
+    symlink("dropped", members.path("a/old/base/5/8")).unwrap();
+    let (old, cancel) = (members.path("a/old"), CancelToken::default());
+    build::prefetch(&old, true, Deadline::after(PREFETCH_LIMIT), &cancel).unwrap();
+    build::prefetch(&old, true, Deadline::after(Duration::ZERO), &cancel).unwrap_err();
+    build::build(&old, &members.path("a/new"), &members.path("manifest"), &cancel).unwrap_err();
+}
+
+#[test]
 fn any_damage_or_truncation_is_noticed() {
     let members = Members::new("damage");
     members.relation(["base/5/9"; 2], &[1], Some(&[1]));
