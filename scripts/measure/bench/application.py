@@ -147,7 +147,8 @@ class Application:
     def longest_gap(self, since: float) -> float:
         """The longest time without a success that ends after `since`."""
         ends = sorted(request.last_open() for request in self._all() if request.has_succeeded())
-        times = [*(end for end in ends if end < self._stopped_at), self._stopped_at]
+        until = self._stopped_at or time.monotonic()
+        times = [*(end for end in ends if end < until), until]
         return max(later - earlier for earlier, later in pairwise(times) if later >= since)
 
     def longest_vain_wait(self, since: float) -> float:

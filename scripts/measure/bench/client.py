@@ -38,18 +38,22 @@ class Writer:
         port: int,
         handshake_timeout: float = CONNECT_TIMEOUT,
         interval: float = COMMIT_INTERVAL,
+        login: str = "",
     ) -> None:
         self._host = host
         self._addresses = address.split(",")
         self._port = port
         self._handshake_timeout = handshake_timeout
         self._interval = interval
+        self._login = login
         self._commits: list[float] = []
         self._acknowledged: set[int] = set()
         self._stop = threading.Event()
         self._thread = threading.Thread(target=self._run, daemon=True)
         self.refused_connections = 0
         self.failed_transactions = 0
+        # The address of the last commit, and the time of the first one there.
+        self.server, self.server_since = "", 0.0
 
     def __enter__(self) -> Self:
         self._thread.start()
@@ -75,6 +79,9 @@ class Writer:
     def longest_gap(self, since: float = 0) -> float:
         return max(later - earlier for earlier, later in pairwise(self._commits) if later >= since)
 
+    def last_commit(self) -> float:
+        return self._commits[-1]
+
     def commits_around(self, moment: float) -> tuple[float, float]:
         """The times of the last commit before `moment` and of the next one."""
         return next((earlier, later) for earlier, later in pairwise(self._commits) if later >= moment)
@@ -97,7 +104,7 @@ class Writer:
                 time.sleep(RETRY_INTERVAL)
 
     def _next_conninfo(self) -> str:
-        return f"{conninfo(','.join(self._addresses), self._port)} {OPTIONS}"
+        return f"{conninfo(','.join(self._addresses), self._port)} {OPTIONS} {self._login}"
 
     def _execute(self, connection: PGconn, statement: bytes) -> bool:
         return connection.exec_(statement).status == pq.ExecStatus.COMMAND_OK
@@ -124,6 +131,8 @@ class Writer:
                 return
             self._commits.append(time.monotonic())
             self._acknowledged.add(number)
+            if self.server != connection.host.decode():
+                self.server, self.server_since = connection.host.decode(), self._commits[-1]
             time.sleep(self._interval)
 
     def _log(self, connection: PGconn) -> None:

@@ -7,16 +7,16 @@ from contextlib import suppress
 
 from .cluster import POSTGRES_PORT, Cluster, conninfo
 from .model import BenchError
-from .network import Command
+from .network import Command, Host
 
 CLIENTS = 16
 
 
-def _command(cluster: Cluster, address: str, port: int, *options: str) -> Command:
+def _command(cluster: Cluster, address: str, port: int, *options: str, login: str = "") -> Command:
     return [
         cluster.env.settings.pg_bin / "pgbench",
         *options,
-        f"{conninfo(address, port)} target_session_attrs=read-write",
+        f"{conninfo(address, port)} target_session_attrs=read-write {login}",
     ]
 
 
@@ -48,11 +48,21 @@ def latency_ms(cluster: Cluster, address: str, clients: int, synchronous_commit:
 class Load:
     """Runs until `finish` is called. Without `options`, pgbench's default transaction at full speed."""
 
-    def __init__(self, cluster: Cluster, address: str, port: int, *options: str, clients: int = CLIENTS) -> None:
-        self._log = cluster.app.log_file("pgbench")
+    def __init__(
+        self,
+        cluster: Cluster,
+        address: str,
+        port: int,
+        *options: str,
+        clients: int = CLIENTS,
+        host: Host | None = None,
+        login: str = "",
+    ) -> None:
+        host = host or cluster.app
+        self._log = host.log_file("pgbench")
         self._offset = self._log.stat().st_size if self._log.exists() else 0
         options = ("--no-vacuum", f"--client={clients}", "--time=86400", *options)
-        self._process = cluster.app.spawn("pgbench", _command(cluster, address, port, *options))
+        self._process = host.spawn("pgbench", _command(cluster, address, port, *options, login=login))
 
     def wait(self, seconds: float) -> None:
         """Returns early if all clients have failed."""
@@ -63,13 +73,21 @@ class Load:
         self._process.kill()
         self._process.wait()
 
+    def _output(self) -> tuple[str, int]:
+        output = self._log.read_bytes()[self._offset :].decode()
+        return output, len(set(re.findall(r"error: client (\d+) ", output)))
+
+    def abort(self) -> int:
+        """Returns the number of failed transactions. With `--rate`, `finish` would wait for each client's turn."""
+        self.kill()
+        return self._output()[1]
+
     def finish(self) -> tuple[float, int]:
         """Returns the numbers of committed and of failed transactions. A client of pgbench ends at its first error."""
         # pgbench implements --time with SIGALRM, so the signal ends the run early, with the usual summary.
         self._process.send_signal(signal.SIGALRM)
         self._process.wait(timeout=60)
-        output = self._log.read_bytes()[self._offset :].decode()
-        failed = len(set(re.findall(r"error: client (\d+) ", output)))
+        output, failed = self._output()
         if self._process.returncode != 0 and not failed:
             raise BenchError(f"pgbench exited with code {self._process.returncode}: {output.strip()}")
         return _figure(r"actually processed: (\d+)", output), failed

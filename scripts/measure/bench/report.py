@@ -5,6 +5,7 @@ from collections.abc import Sequence
 
 from .model import Sample, Settings, System
 from .rows import SECTIONS, ZERO, Row
+from .scenarios import leader_changes
 
 # Each row has a title and figures, usually Tamada's and the other. What was not measured is empty.
 Table = list[list[str]]
@@ -30,6 +31,8 @@ def _target(row: Row) -> str:
         limit = quantity(target.limit, row.unit)
     else:
         limit = "the other" if target.share == 1 else f"{target.share:g} × the other"
+    if target.or_share:
+        limit += f", or {target.or_share:g} × the other"
     return f"{'≥' if target.is_minimum else '≤'} {limit}"
 
 
@@ -39,6 +42,8 @@ def _verdict(row: Row, ours: list[float], others: list[float], expected: int) ->
     limit = row.target.limit
     if len(ours) < expected or (limit is None and len(others) < expected):
         return "incomplete"
+    if limit is not None and row.target.or_share and others:
+        limit = max(limit, row.target.or_share * row.summarize(others))
     excess = row.summarize(ours) - (row.summarize(others) * row.target.share if limit is None else limit)
     shortfall = -excess if row.target.is_minimum else excess
     return f"**missed** by {quantity(shortfall, row.unit)}" if shortfall > 0 else "met"
@@ -59,6 +64,8 @@ def is_incomplete(figure: str) -> bool:
 def _expected_samples(row: Row, settings: Settings) -> int:
     if row.case.startswith(("false-failovers", "false-alarms", "saturated", "dcs-outage", "real-size", "endurance")):
         return 1
+    if row.case.startswith("at-size"):
+        return leader_changes.RUNS
     if row.case.startswith("fast-failover"):
         return settings.failovers
     return settings.switchovers if row.case.startswith("pgbouncer") else settings.runs

@@ -23,10 +23,17 @@ from ..observer import Observer
 from ..pgbench import Load
 from ..waiting import wait_for
 from .false_failovers import primary_identity
+from .leader_changes import (
+    CLIENTS,
+    CONNECTIONS,
+    DIRTY_PAGES,
+    TABLES,
+    LeaderChanges,
+    pgbench_options,
+)
 from .major_upgrade import NEW, OLD
 
-TABLES, LARGE_TABLES, LARGE_SHARE = 2000, 10, 0.9
-CONNECTIONS, UPDATES_PER_SECOND = 500, 50
+LARGE_TABLES, LARGE_SHARE = 10, 0.9
 PAGES_PER_GIB = 2**30 // 8192
 # With this fill factor and width, each row takes a page. The files have their full size, and cost little WAL and CPU.
 CREATE = """create table t{number} (id int primary key, updates int default 0, filler text default repeat('x', 400))
@@ -92,13 +99,10 @@ class LifeCycle:
         cluster = self.cluster
         if self._load:
             self._load.kill()
-        count = "select count(*) from pg_stat_activity where application_name = 'pgbench'"
-        wait_for("the clients have left", lambda: int(self._sql(count)) == 0, interval=0.5)
-        script = f"\\set n random(0, {TABLES - 1})\nupdate t:n set updates = updates + 1 where id = 1"
-        options = [f"--file={cluster.env.write('update.sql', script)}", f"--rate={UPDATES_PER_SECOND}"]
+        wait_for("the clients have left", lambda: int(self._sql(CLIENTS)) == 0, interval=0.5)
         address = cluster.wait_for_primary().host.address
-        self._load = Load(cluster, address, POSTGRES_PORT, *options, clients=CONNECTIONS)
-        wait_for("the clients have connected", lambda: int(self._sql(count)) == CONNECTIONS, interval=0.5)
+        self._load = Load(cluster, address, POSTGRES_PORT, *pgbench_options(cluster), clients=CONNECTIONS)
+        wait_for("the clients have connected", lambda: int(self._sql(CLIENTS)) == CONNECTIONS, interval=0.5)
 
     def _writer(self) -> Writer:
         self._writers.append(Writer(self.cluster.app, self.cluster.addresses(), POSTGRES_PORT))
@@ -155,7 +159,7 @@ class LifeCycle:
 
     def dirty_pages(self) -> None:
         """Gives the next checkpoint, crash recovery and rewind every page of a large table."""
-        self._sql("update t1 set updates = updates + 1")
+        self._sql(DIRTY_PAGES)
         self.cluster.wait_for_quorum()
 
     def rewrite_table(self) -> None:
@@ -172,6 +176,15 @@ class LifeCycle:
         primary.kill()
         self._writers[-1].wait_for_commits()
         primary.host.connect()
+
+    def compare_with_floors(self) -> Iterator[Sample]:
+        if self._load:
+            self._load.kill()
+        changes = LeaderChanges(self.cluster, self.switch_over, self.rejoin)
+        # These come first, so that the standby of every run has just been rewound, and has an equally warm cache.
+        yield from changes.lost_hosts()
+        yield from changes.switchovers()
+        yield from changes.pooled_switchovers()
 
     def set_up_backups(self) -> None:
         repository = self.cluster.env.network.directory / "repository"
@@ -233,6 +246,7 @@ def life_cycle(env: Environment) -> Iterator[Sample]:
     yield run.step("rewind", partial(run.rejoin, lost), prepare=run.rewrite_table)
     if "pg_rewind exit code=0" not in lost.host.log_file("agent").read_text(errors="replace"):
         run.problems.append(f"rewind: {lost.host.name} has rejoined without pg_rewind")
+    yield from run.compare_with_floors()
     yield run.step("backup", run.set_up_backups, timeline=run.next_timeline())
     yield run.recover()
     run.wait_for_backups(2)
