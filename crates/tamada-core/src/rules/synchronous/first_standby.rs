@@ -28,7 +28,8 @@ const MAX_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 impl SyncView<'_> {
     /// A standby follows a promotion only when it has replayed the WAL that it has. If the new leader did not wait, the
-    /// first commits would be asynchronous, and no member could take over. A former primary takes too long to wait for.
+    /// first commits would be asynchronous, and no member could take over. A former primary takes too long to wait for,
+    /// unless it has connected already.
     ///
     /// The standby need not be listed: commits wait for those that are, until it has replaced them.
     ///
@@ -44,12 +45,31 @@ impl SyncView<'_> {
             && self.view.now.mono.since(since) < LIMIT
             && self.parameter.holds_commits()
             && self.key_is_safe()
-            && self.cluster.members.iter().any(|(name, member)| self.will_stream(name, member, since));
+            && self.cluster.members.iter().any(|(name, member)| {
+                self.will_stream(name, member, since) || self.is_ahead_of_its_key(name, member, since)
+            });
         waits.then(|| SyncStep { write: None, notes: vec![Note::info("Waiting for a synchronous standby to connect")] })
     }
 
     fn keeps_crashing(&self) -> bool {
         self.view.postgres().overdue.iter().any(stall::is_crash_loop)
+    }
+
+    /// A listed standby has connected, and its member key does not show a running replica yet. Removing it from `/sync`
+    /// would release no commit sooner, and leave the leader without a successor.
+    fn is_ahead_of_its_key(&self, name: &MemberName, member: &Member, promoted_at: Mono) -> bool {
+        let view = self.view;
+        let waited = view.now.mono.since(promoted_at);
+        let senders = view.live().into_iter().flat_map(|live| &live.replication);
+        let is_connected = senders.filter(|sender| name.is_application(&sender.application_name)).any(|sender| {
+            waited < if sender.state == "streaming" { view.settings.loop_wait + PROGRESS_MARGIN } else { TIMEOUT }
+        });
+        is_connected
+            && !(member.is_running() && member.role == Some(Role::Replica))
+            && self.key.standbys.contains(name)
+            && !member.tags.nosync()
+            && !view.state.sync.progress.of(name).is_stalled()
+            && sites::allows(view, self.cluster, name)
     }
 
     fn will_stream(&self, name: &MemberName, member: &Member, promoted_at: Mono) -> bool {
