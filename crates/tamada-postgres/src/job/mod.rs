@@ -2,6 +2,7 @@
 //! and leaves a state from which a later HA cycle can continue.
 
 mod archive;
+mod backlog;
 mod basebackup;
 mod bootstrap;
 mod bootstrap_recovery;

@@ -16,7 +16,6 @@ use tamada_process::{child, shell_words};
 
 use super::{JobHandle, JobProgress, Outcome};
 use crate::callbacks::Callback;
-use crate::connect::StatementTimeout;
 use crate::inspect::{control, waldump};
 use crate::process::postmaster::Postmaster;
 use crate::process::sessions::{self, Suspended};
@@ -97,10 +96,7 @@ impl Postgres {
 
     /// Leaves the shutdown less to write. A failure does not prevent the stop.
     async fn checkpoint_before_stop(&self, timeout: Option<Duration>, postmaster: &Postmaster) {
-        let checkpoint = async {
-            let mut client = self.0.connector.connect_locally("heartbeat", StatementTimeout::Unlimited).await?;
-            self.await_checkpoint(client.query(checkpoint_before_shutdown(self.major()))).await
-        };
+        let checkpoint = self.work_off_backlog();
         let limited = async {
             match timeout {
                 Some(timeout) => {
@@ -177,9 +173,13 @@ impl Postgres {
         deadline: Option<Deadline>,
         handle: &JobHandle,
     ) -> bool {
+        // Reading all processes would compete for the processors with the sessions that are exiting.
+        let exits = sessions.as_ref().map(Suspended::exits);
         let watching = async {
             if let Some(sessions) = sessions {
+                let exits = sessions.exits();
                 sessions.resume_when_signalled().await;
+                Deadline::after(SESSIONS_EXIT_TIME).limit(exits).await;
             }
             self.watch_shutdown(stop, postmaster, handle).await
         };
@@ -190,6 +190,9 @@ impl Postgres {
             }
         };
         let exited = async {
+            if let Some(exits) = exits {
+                Deadline::after(SESSIONS_EXIT_TIME).limit(exits).await;
+            }
             match stop.mode {
                 StopMode::Fast => self.await_fast_shutdown(postmaster).await,
                 StopMode::Immediate => postmaster.exited().await,
@@ -254,13 +257,15 @@ impl Postgres {
 }
 
 /// A switchover's clients wait for each step of the shutdown, which usually takes tens of milliseconds.
-fn poll_interval(since: Mono) -> Duration {
+pub(crate) fn poll_interval(since: Mono) -> Duration {
     (mono().since(since) / 16).clamp(Duration::from_millis(2), Duration::from_millis(20))
 }
 
 /// How long an immediate shutdown may take before the postmaster and its children are killed. The backends of a frozen
 /// postmaster would keep writing forever. Crash recovery follows either way.
 const QUIT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Sessions that take longer to exit are watched for progress.
+const SESSIONS_EXIT_TIME: Duration = Duration::from_secs(1);
 /// pg_control is one small file.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 

@@ -12,12 +12,13 @@ use std::io;
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
-use tamada_net::clock::Deadline;
+use tamada_net::clock::{Deadline, mono};
 use tamada_process::disk::run_on_new_thread;
 use tamada_process::table;
 use tamada_process::watched::settled;
 
 use super::postmaster::Postmaster;
+use crate::job::stop::poll_interval;
 
 /// How long an idle postmaster may leave a session without a signal. One that is already shutting down sends none.
 const SIGNAL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -85,6 +86,19 @@ pub(crate) struct Suspended {
 }
 
 impl Suspended {
+    /// Resolves when the known sessions have exited. Each poll looks at one, however many there are.
+    pub fn exits(&self) -> impl Future<Output = ()> + use<> {
+        let (postmaster, sessions) = (self.postmaster, (!self.has_auxiliary).then(|| self.sessions.clone()));
+        async move {
+            let since = mono();
+            for pid in sessions.unwrap_or_default() {
+                while table::stat(pid).is_some_and(|stat| stat.parent == postmaster && !stat.zombie) {
+                    tokio::time::sleep(poll_interval(since)).await;
+                }
+            }
+        }
+    }
+
     /// Waits for as long as the postmaster is suspended or waits for its disk. The shutdown's own limits end that.
     pub async fn resume_when_signalled(self) {
         let deadline = Deadline::after(SIGNAL_TIMEOUT);

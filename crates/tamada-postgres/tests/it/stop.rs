@@ -270,6 +270,31 @@ async fn a_restart_runs_a_checkpoint_first_unless_its_caller_has() {
     assert_eq!(checkpoints(), before + 1);
 }
 
+#[tokio::test]
+async fn the_checkpoint_is_repeated_after_writes_and_a_paused_standby_is_not_awaited() {
+    let node = Node::primary_with("a", |config, _| {
+        config.parameters.insert("log_statement".into(), "all".into());
+    })
+    .await;
+    let standby = Node::standby_of(&node, "b").await;
+    standby.replays_all_of(&node).await;
+    standby.sql("SELECT pg_wal_replay_pause()").await;
+    node.sql("CREATE TABLE t AS SELECT generate_series(1, 50000) AS n").await;
+    let checkpoints = || node.log().matches("statement: CHECKPOINT").count();
+    let replay_checks = || node.log().matches("pg_current_wal_lsn() - replay_lsn)").count();
+    let before = checkpoints();
+    let mut preparation = std::pin::pin!(node.postgres.prepare_stop(None, async {}));
+    // It stands still after its first checkpoint, until it is polled again.
+    std::future::poll_fn(|context| match replay_checks() {
+        0 => preparation.as_mut().poll(context),
+        _ => std::task::Poll::Ready(()),
+    })
+    .await;
+    node.sql("UPDATE t SET n = 0 WHERE n < 1000").await;
+    preparation.await;
+    assert!(checkpoints() >= before + 2 && replay_checks() < 10, "{}", node.log());
+}
+
 /// The agent's exit is imitated by dropping its runtime.
 #[test]
 fn an_archive_command_that_the_agent_runs_ends_with_the_agent() {
