@@ -15,7 +15,7 @@
 #   make mutants       checks that the simulator detects each deliberate bug in mutants/; MUTANT=name runs only that one
 #   make fuzz          gives each reader five minutes of libFuzzer, and prints one table; SECONDS=300, TARGET=name
 #   make package-test  installs, upgrades and removes the packages in containers with systemd; builds and runs the image
-#   make upgrade-test  builds the earlier releases, and upgrades a running cluster from each, member by member
+#   make upgrade-test  builds the earlier releases, and upgrades a running cluster from each; then a failover and a restore
 #   make release-check all that a release must pass, for hours, and one table; run again, it skips what has passed;
 #                      CHECKS="chaos mutants" runs only those
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# What `make upgrade-test` runs: builds each release from the repository's history, then runs the rolling upgrade
+# What `make upgrade-test` runs: builds each release from the repository's history, then runs the upgrade
 # tests from its binary to the current build. TAMADA_TEST_UPGRADE_FROM names a binary to start from instead.
 set -euo pipefail
 cd "$(dirname "$0")/.."

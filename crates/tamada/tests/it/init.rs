@@ -6,7 +6,7 @@ mod application;
 mod application_failover;
 mod backup_repair;
 mod backup_schedule;
-mod backups_setup;
+pub mod backups_setup;
 mod beside;
 mod changes;
 mod connect;

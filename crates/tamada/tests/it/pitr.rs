@@ -44,7 +44,7 @@ fn gate_restores(cluster: &mut TestCluster, index: usize) {
 }
 
 /// Adds a password to the REST API of the running members, and to their files for later starts.
-fn require_password(cluster: &TestCluster) {
+pub fn require_password(cluster: &TestCluster) {
     for index in 0..cluster.members.len() {
         let text = fs::read_to_string(cluster.config(index)).expect("the file was written");
         let text = text.replace("restapi: {", "restapi: {authentication: {username: dba, password: secret}, ");

@@ -1,7 +1,10 @@
-//! A running cluster moves to this build member by member, under writes, and loses no acknowledged row.
+//! A running cluster moves to this build member by member, under writes, and loses no acknowledged row. Afterwards it
+//! fails over, and is restored from what it archived before.
 //!
 //! `make upgrade-test` names the binary of each release in `TAMADA_TEST_UPGRADE_FROM`. Without that variable the
 //! cluster starts on a copy of this build, which still tests the procedure.
+
+mod from_init;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -11,14 +14,16 @@ use crate::chaos::harness::{ASYNC_LOSS, Harness, MEMBERS};
 use crate::chaos::scenario::STEADY;
 use crate::cluster::{TestCluster, wait};
 use crate::dcs::DcsKind;
-use crate::testbed::Testbed;
+use crate::pitr::require_password;
+use crate::testbed::{Testbed, pgbackrest};
 
 /// The rounds belong to none of the numbered chaos scenarios.
 const NO_SCENARIO: u32 = 0;
+const ROWS_AT_RESTORE_POINT: &str = "in the backup\nonly in the WAL";
 
-fn install_old_binary(cluster: &TestCluster) -> PathBuf {
+fn install_old_binary(cluster: &TestCluster, path: &str) -> PathBuf {
     let source = std::env::var_os("TAMADA_TEST_UPGRADE_FROM").unwrap_or_else(|| env!("CARGO_BIN_EXE_tamada").into());
-    let installed = cluster.base.join("old/tamada");
+    let installed = cluster.base.join(path);
     let status = Command::new("install").arg("-D").arg(source).arg(&installed).status().unwrap();
     assert!(status.success(), "the old binary is missing");
     installed
@@ -40,11 +45,28 @@ fn restart_on_new_binary(harness: &mut Harness, member: usize) {
     harness.wait_for_writes();
 }
 
+/// Takes a backup, and writes rows around it and around the restore point `before_upgrade`.
+fn write_history<T>(sql: impl Fn(&str) -> String, back_up: impl FnOnce() -> T) -> T {
+    sql("create table kept as select 'in the backup' as row");
+    let backup = back_up();
+    sql("insert into kept values ('only in the WAL')");
+    sql("select pg_create_restore_point('before_upgrade')");
+    sql("insert into kept values ('after the restore point')");
+    backup
+}
+
 fn rolling_upgrade(dcs: DcsKind) {
     let mut harness = Harness::new(NO_SCENARIO, Testbed::loopback(), dcs, STEADY);
-    let old_binary = install_old_binary(&harness.cluster);
+    let old_binary = install_old_binary(&harness.cluster, "old/tamada");
+    pgbackrest::configure(&mut harness.cluster);
     harness.all().for_each(|member| harness.cluster.start_program(member, &old_binary, &[]));
+    let primary = wait("there is a primary", || harness.cluster.leader());
+    pgbackrest::create_stanza(&harness.cluster, primary);
     harness.prepare();
+    let cluster = &harness.cluster;
+    let backup =
+        write_history(|sql| cluster.sql(primary, sql).unwrap(), || pgbackrest::backup(cluster, primary, "full"));
+    pgbackrest::archive_wal(cluster, primary);
 
     harness.round("rolling upgrade", Loss::Nothing, |harness, old_leader| {
         let [first, second] = harness.others(old_leader)[..] else { panic!("three members have two replicas") };
@@ -73,6 +95,17 @@ fn rolling_upgrade(dcs: DcsKind) {
         harness.cluster.kill_host(leader);
         harness.wait_for_other_writer(leader);
     });
+
+    let cluster = &harness.cluster;
+    require_password(cluster);
+    let (report, code) = cluster.ctl(0, &["pitr", "test", "--target-name", "before_upgrade", "--force"]);
+    assert!(code == Some(0) && report.contains(&backup), "{report}");
+    let primary = cluster.wait_for_cluster(MEMBERS - 1);
+    for member in harness.all() {
+        assert_eq!(cluster.sql(member, "table kept").as_deref(), Ok(ROWS_AT_RESTORE_POINT));
+        assert_eq!(cluster.sql(member, "select count(*) from chaos").as_deref(), Ok("0"));
+    }
+    pgbackrest::archive_wal(cluster, primary);
 }
 
 #[test]

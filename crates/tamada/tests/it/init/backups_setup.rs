@@ -16,21 +16,21 @@ use crate::testbed::machine::Machine;
 const FROM_BACKUP: &str = "replica has been created using backup ";
 const FROM_PRIMARY: &str = "replica has been created using basebackup";
 
-pub(super) fn sql(hosts: &Hosts, host: usize, query: &str) -> String {
+pub fn sql(hosts: &Hosts, host: usize, query: &str) -> String {
     hosts.succeeds(host, &format!("psql -AtXqc \"{query}\"")).trim().to_owned()
 }
 
-pub(super) fn directory(hosts: &Hosts, name: &str) -> String {
+pub fn directory(hosts: &Hosts, name: &str) -> String {
     let path = hosts.cluster.base.join(name).display().to_string();
     hosts.succeeds(0, &format!("mkdir {path}"));
     path
 }
 
-pub(super) fn leader(hosts: &Hosts) -> usize {
+pub fn leader(hosts: &Hosts) -> usize {
     usize::from(hosts.wait_for_replicas(0, 1) == "db2")
 }
 
-pub(super) fn archive_wal(hosts: &Hosts, host: usize) -> String {
+pub fn archive_wal(hosts: &Hosts, host: usize) -> String {
     let segment = sql(hosts, host, "select pg_walfile_name(pg_switch_wal())");
     let query = format!("select last_archived_wal >= '{segment}' from pg_stat_archiver");
     wait("the segment is archived", || (sql(hosts, host, &query) == "t").then_some(()));
