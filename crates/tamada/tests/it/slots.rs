@@ -39,6 +39,8 @@ fn a_logical_consumer_misses_nothing_in_a_failover() {
     cluster.sql(0, "create table t (n int); insert into t values (1)").expect("the primary is writable");
     assert_eq!(consume(&cluster, 0), Ok(vec![1]));
     wait("the standby has a copy that can be used", || {
+        // One read may leave the slot's `restart_lsn` before the standby's first WAL.
+        assert_eq!(consume(&cluster, 0), Ok(vec![]));
         cluster.log(1).contains("Logical slot cdc has a usable copy here").then_some(())
     });
     cluster.sql(0, "insert into t values (2)").expect("the primary is writable");
