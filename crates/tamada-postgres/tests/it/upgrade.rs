@@ -43,7 +43,8 @@ async fn leader(plan: UpgradePlan, change: impl FnOnce(&mut PostgresConfig, &Pat
     node.sql("ALTER SYSTEM SET work_mem = '5MB'").await;
     node.sql(
         "CREATE TABLE t (n int PRIMARY KEY) TABLESPACE space; INSERT INTO t SELECT generate_series(1, 1000);
-         CREATE UNLOGGED TABLE u AS TABLE t; CREATE EXTENSION pg_stat_statements; SELECT lo_create(1);
+         CREATE UNLOGGED TABLE u WITH (autovacuum_enabled = off) AS TABLE t;
+         CREATE EXTENSION pg_stat_statements; SELECT lo_create(1);
          CREATE UNLOGGED TABLE empty (n serial); CREATE UNLOGGED SEQUENCE w",
     )
     .await;
