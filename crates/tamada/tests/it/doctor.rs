@@ -6,9 +6,12 @@ mod trials;
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::process::Command;
+use std::sync::LazyLock;
 
 use rustix::process::Signal;
 use serde_json::{Value, json};
+use tamada_model::{PgMajor, PgVersion};
 use tamada_testing::Pki;
 
 use crate::cluster::{TestCluster, Timing, pg_bin, signal, wait};
@@ -18,8 +21,20 @@ use crate::testbed::pgbackrest;
 const RAFT_PASSWORD: &str = "7f3a9c41d8e2b6057c1e";
 const REST_PASSWORD: &str = "auth: 'admin:sesame', ";
 
-/// The free space of the test's host is not under the test's control.
-const DOCTOR: [&str; 5] = ["doctor", "--ignore", "disk-space-low", "--ignore", "disk-inodes-low"];
+/// The free space of the test's host is not under the test's control, and neither is its version of PostgreSQL.
+static DOCTOR: LazyLock<Vec<&str>> = LazyLock::new(|| {
+    let version = Command::new(pg_bin().join("postgres")).arg("--version").output().unwrap().stdout;
+    let major = String::from_utf8(version).unwrap().split(' ').find_map(PgVersion::parse).unwrap().major();
+    let mut codes = vec!["disk-space-low", "disk-inodes-low"];
+    codes.extend(major.is_untested().then_some("postgres-untested"));
+    codes.extend((major >= PgMajor::of(19)).then_some("locks-halved"));
+    ["doctor"].into_iter().chain(codes.into_iter().flat_map(|code| ["--ignore", code])).collect()
+});
+
+/// The same for a shell.
+pub fn doctor_command(options: &str) -> String {
+    format!("tamadactl {} {options}", DOCTOR.join(" "))
+}
 
 fn edit_file(cluster: &TestCluster, index: usize, from: &str, to: &str) {
     let text = fs::read_to_string(cluster.config(index)).unwrap();

@@ -21,6 +21,7 @@ use super::record::Record;
 use super::requests::{self, Reaction, Requests};
 use super::session::Target;
 use crate::cluster::{LIMIT, poll_for, wait};
+use crate::doctor::doctor_command;
 use crate::init::hosts::Hosts;
 use crate::testbed::Testbed;
 use faults::{Fault, Injector};
@@ -185,10 +186,7 @@ impl<'d> Run<'d> {
             self.injector.restart_agents(&mut self.hosts);
             findings = self.ctl("list");
             (findings.matches("streaming").count() == MEMBERS - 1).then_some(())?;
-            self.hosts
-                .run(0, "tamadactl doctor --ignore disk-space-low --ignore disk-inodes-low")
-                .map_err(|output| findings = output)
-                .ok()
+            self.hosts.run(0, &doctor_command("")).map_err(|output| findings = output).ok()
         });
         healthy.map(drop).ok_or_else(|| format!("the cluster is not healthy after {LIMIT:?}:\n{findings}"))
     }

@@ -6,7 +6,7 @@ use std::fs;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use super::{DOCTOR, edit_file, reload, well_set_up_cluster};
+use super::{DOCTOR, doctor_command, edit_file, reload, well_set_up_cluster};
 use crate::cluster::{TestCluster, signal, wait};
 use crate::init::hosts::Hosts;
 use crate::testbed::pgbackrest;
@@ -33,9 +33,7 @@ fn wait_for_only(doctor: impl Fn() -> String, expected: &[&[&str]]) {
 }
 
 fn doctor_on(hosts: &Hosts, host: usize) -> String {
-    hosts
-        .run(host, "tamadactl doctor --ignore disk-space-low --ignore disk-inodes-low -f json")
-        .unwrap_or_else(|findings| findings)
+    hosts.run(host, &doctor_command("-f json")).unwrap_or_else(|findings| findings)
 }
 
 fn finds(cluster: &TestCluster, expected: &[&[&str]]) {

@@ -6,6 +6,7 @@ use super::hosts::Hosts;
 use super::{on_hosts, refused};
 use crate::cluster::{TestCluster, signal, wait};
 use crate::dcs::DcsKind;
+use crate::doctor::doctor_command;
 
 const APP: &str = "hostssl postgres app 10.0.0.3/32 trust";
 
@@ -241,7 +242,7 @@ fn the_rules_that_a_router_lets_clients_past_are_reported() {
         }
         hosts.wait_for_replicas(0, 1);
         hosts.wait_until_healthy(0);
-        let doctor = "tamadactl doctor --ignore disk-space-low --ignore disk-inodes-low";
+        let doctor = &doctor_command("");
         let samenet = "'hostssl all all samenet scram-sha-256'";
         let limited = "does not limit the addresses of clients of the router on db1, because";
         prints(&hosts, 0, doctor, &format!("{samenet} {limited} it admits the router"));

@@ -10,6 +10,7 @@ use rustix::process::Signal;
 
 use crate::cluster::{SHORT_TTL, TestCluster, pg_bin, signal, wait};
 use crate::dcs::DcsKind;
+use crate::doctor::doctor_command;
 use crate::testbed::Testbed;
 use crate::testbed::pgbouncer::Client;
 
@@ -162,19 +163,16 @@ impl Hosts {
         leader
     }
 
-    /// The disk of the machine that runs the tests is not the cluster's fault.
     pub fn wait_until_healthy(&self, host: usize) {
         let mut last = String::new();
-        wait("doctor finds no problem", || {
-            match self.run(host, "tamadactl doctor --ignore disk-space-low --ignore disk-inodes-low") {
-                Ok(_) => Some(()),
-                Err(findings) => {
-                    if findings != last {
-                        eprintln!("{findings}");
-                        last = findings;
-                    }
-                    None
+        wait("doctor finds no problem", || match self.run(host, &doctor_command("")) {
+            Ok(_) => Some(()),
+            Err(findings) => {
+                if findings != last {
+                    eprintln!("{findings}");
+                    last = findings;
                 }
+                None
             }
         });
     }

@@ -6,6 +6,7 @@ use super::backups_setup::{archive_wal, directory, leader, sql};
 use super::hosts::Hosts;
 use super::on_hosts;
 use crate::cluster::{poll_for, wait};
+use crate::doctor::doctor_command;
 
 /// Installs and starts the directory that `init` has written on this host.
 pub(super) fn install(hosts: &mut Hosts, host: usize, directory: &str) {
@@ -34,9 +35,8 @@ pub(super) fn shows(hosts: &Hosts, host: usize, command: &str, text: &str) -> St
 }
 
 fn wait_until_healthy_alone(hosts: &Hosts, host: usize) {
-    let ignored =
-        "--ignore disk-space-low --ignore disk-inodes-low --ignore failover-impossible --ignore dcs-not-redundant";
-    shows(hosts, host, &format!("tamadactl doctor {ignored}"), "no problem found");
+    let ignored = "--ignore failover-impossible --ignore dcs-not-redundant";
+    shows(hosts, host, &doctor_command(ignored), "no problem found");
 }
 
 /// Whether the agents' superuser gets in with this password, from a member's address and with its certificate.
