@@ -254,4 +254,18 @@ mod tests {
         assert!(markers.find(Marker::Copy).is_none());
         fs::remove_dir_all(base).unwrap();
     }
+
+    #[test]
+    fn the_markers_of_format_4_are_found() {
+        for (directory, marker) in [
+            ("agent", Marker::UnfinishedRestore),
+            ("agent", Marker::RestoredRoles),
+            ("agent", Marker::BaseConf),
+            ("operations", Marker::SetAside),
+            ("operations", Marker::ChecksumFailures),
+        ] {
+            let home = crate::testing::fixture("format-4").join(directory);
+            assert!(Markers::new(&home.join("data"), &home.join("pgpass")).read(marker).is_some(), "{marker:?}");
+        }
+    }
 }

@@ -84,3 +84,14 @@ pub(crate) fn annotate(data_dir: &Path, mut file: HistoryFile) -> HistoryFile {
     }
     file
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_record_of_format_4_is_read() {
+        let (_, recovered) = read(&crate::testing::fixture("format-4/agent")).unwrap();
+        assert!(matches!(recovered, Recovered { kind: RecoveryKind::PointInTime, last_commit: Some(_) }));
+    }
+}

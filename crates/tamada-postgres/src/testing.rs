@@ -1,10 +1,24 @@
-//! A plain configuration for unit tests.
+//! A plain configuration, and the files that releases have stored, for unit tests.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use serde_json::Value;
 use tamada_model::{BootstrapConfig, Credentials, Document, PostgresConfig, SynchronousMode};
+
+/// See `fixtures/README.md`.
+pub(crate) fn fixture(name: &str) -> PathBuf {
+    [env!("CARGO_MANIFEST_DIR"), "../../fixtures", name].iter().collect()
+}
+
+/// `rewrite` keeps every field of a recorded JSON object. A later format may add fields.
+pub(crate) fn assert_read_whole(name: &str, rewrite: fn(&[u8]) -> String) {
+    let recorded = std::fs::read(fixture(name)).unwrap();
+    let written: Value = serde_json::from_str(&rewrite(&recorded)).unwrap();
+    for (field, value) in serde_json::from_slice::<Document>(&recorded).unwrap() {
+        assert_eq!(written[&field], value, "{field} of {name}");
+    }
+}
 
 pub(crate) fn config() -> PostgresConfig {
     PostgresConfig {

@@ -377,6 +377,24 @@ mod tests {
     }
 
     #[test]
+    fn the_file_of_format_4_is_read() {
+        let page = blank_page();
+        let (words, _) = include_bytes!("../../../../fixtures/format-4/agent/guard").as_chunks();
+        page.iter().zip(words).for_each(|(word, bytes)| word.store(u64::from_le_bytes(*bytes), Ordering::Relaxed));
+        // The recording's boot ID is the third word of the active guard's record.
+        let shm = SharedMemory { page, boot: u64::from_le_bytes(words[ACTIVE_GUARD + 2]) };
+        assert_eq!(shm.format(), Format::Current);
+        let Some(Command { number, action: Action::Fence { at, ends_at }, agent }) = shm.command() else {
+            panic!("the leader's guard is not armed")
+        };
+        assert_eq!(nanos(ends_at) - nanos(at), 950_000_000);
+        assert!(shm.active_guard().is_some_and(|guard| guard.pid != agent.pid && guard.started >= agent.started));
+        assert!((1..=number).contains(&shm.ack().received) && shm.ack().fenced == 0);
+        let addresses: Vec<_> = shm.addresses().map(|slot| slot.address).collect();
+        assert_eq!(addresses, [Address::new("10.0.0.10".parse().unwrap(), 24, "vip1")]);
+    }
+
+    #[test]
     fn an_address_keeps_its_slot_until_its_last_deadline_is_freed() {
         let shm = SharedMemory::for_test();
         let v4 = Address::new("10.0.0.10".parse().unwrap(), 24, "fifteen-letters");

@@ -145,6 +145,9 @@ mod tests {
         assert_eq!(read("format-1"), [(2, 0x8409_9B64), (3, 0x29A0_7C51)]);
         assert_eq!(read("format-2"), [(2, 0xD4D4_A2DF), (3, 0x0FD7_F956), (4, 0x485B_D998)]);
         assert_eq!(read("format-3"), [(2, 0x4C0A_0F19), (3, 0xB509_A9C7), (4, 0x848F_A312)]);
+        let lines = read("format-4").into_iter().map(|(timeline, checksum)| format!("{timeline}\t{checksum:08X}\n"));
+        let recorded = std::fs::read_to_string(crate::testing::fixture("format-4/agent/tamada.origins")).unwrap();
+        assert_eq!(lines.collect::<String>(), recorded);
     }
 
     #[test]

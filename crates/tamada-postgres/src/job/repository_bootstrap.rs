@@ -173,3 +173,16 @@ fn backed_up_settings(config: &PostgresConfig) -> BackedUpSettings {
         pg_hba: lines.filter(|line| !line.is_empty() && !line.starts_with('#')).map(str::to_owned).collect(),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_backed_up_settings_of_format_4_are_read() {
+        let data_dir = crate::testing::fixture("format-4/operations");
+        let settings = backed_up_settings(&PostgresConfig { data_dir, ..crate::testing::config() });
+        assert_eq!(settings.configuration.unwrap()["max_slot_wal_keep_percent"], 25);
+        assert!(settings.pg_hba.iter().any(|rule| rule == "local all all peer"));
+    }
+}

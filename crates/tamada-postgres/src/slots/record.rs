@@ -107,4 +107,11 @@ mod tests {
             assert_eq!(SlotRecord::parse(damaged), SlotRecord::default());
         }
     }
+
+    #[test]
+    fn the_record_of_format_4_is_read_whole() {
+        crate::testing::assert_read_whole(&format!("format-4/operations/{FILE}"), |bytes| {
+            SlotRecord::parse(bytes).text()
+        });
+    }
 }

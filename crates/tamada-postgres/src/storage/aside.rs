@@ -393,4 +393,22 @@ mod tests {
         tree::link(&config.data_dir.join("inner"), &config.data_dir.join("pg_tblspc/7")).unwrap();
         assert!(refusal(None).contains("inner lies inside the data directory"), "{}", refusal(None));
     }
+
+    #[test]
+    fn the_moves_in_the_marker_of_format_4_are_completed() {
+        let directory = TempDir::new("aside-recorded");
+        let (data_dir, kept) = (directory.path().join("data"), directory.path().join("data.set-aside.1"));
+        let recorded =
+            fs::read_to_string(crate::testing::fixture("format-4/operations/data.set-aside-underway")).unwrap();
+        let home = recorded.split('"').find_map(|path| path.strip_suffix("/data.set-aside.1")).unwrap();
+        let markers = Markers::new(&data_dir, &directory.path().join("pgpass"));
+        markers.write_text(Marker::SetAside, &recorded.replace(home, directory.path().to_str().unwrap())).unwrap();
+        for path in [data_dir.join("base/1"), kept.join("global"), kept.join("pg_wal")] {
+            fs::create_dir_all(path).unwrap();
+        }
+
+        complete_interrupted(&data_dir, &markers).unwrap();
+        assert!(kept.join("base/1").exists() && !data_dir.join("base").exists());
+        assert_eq!(markers.find(Marker::SetAside), None);
+    }
 }

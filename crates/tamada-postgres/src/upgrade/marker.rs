@@ -152,14 +152,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_markers_of_format_3_are_read_whole() {
-        for recorded in [
-            include_str!("../../../../fixtures/format-3/operations/data.upgrade-state"),
-            include_str!("../../../../fixtures/format-3/operations/reserve.upgrade-state"),
-        ] {
-            let written = Marker::parse(recorded.as_bytes()).unwrap().text();
-            let [written, recorded]: [Value; 2] = [&written, recorded].map(|text| serde_json::from_str(text).unwrap());
-            recorded.as_object().unwrap().iter().for_each(|(field, value)| assert_eq!(&written[field], value));
+    fn the_markers_of_each_format_are_read_whole() {
+        for format in ["format-3", "format-4"] {
+            for member in ["data", "reserve"] {
+                let name = format!("{format}/operations/{member}.upgrade-state");
+                crate::testing::assert_read_whole(&name, |bytes| Marker::parse(bytes).unwrap().text());
+            }
         }
     }
 }

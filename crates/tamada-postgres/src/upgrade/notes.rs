@@ -71,3 +71,15 @@ impl Step<'_> {
         self.files.run(save).await
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_notes_of_format_4_are_read_whole() {
+        crate::testing::assert_read_whole("format-4/operations/tamada.upgrade.json", |bytes| {
+            serde_json::to_string(&serde_json::from_slice::<Notes>(bytes).unwrap()).unwrap()
+        });
+    }
+}

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::{Value, json};
+use tamada_pgbouncer::record::Record;
 use tamada_wire::backup_tasks::BackupTasks;
 use tamada_wire::keys;
 
@@ -17,7 +18,7 @@ use crate::testbed::Testbed;
 use crate::testbed::namespaces::with_machines;
 use crate::testbed::pgbouncer::PgBouncer;
 
-const FORMATS: [&str; 3] = ["format-1", "format-2", "format-3"];
+const FORMATS: [&str; 4] = ["format-1", "format-2", "format-3", "format-4"];
 
 fn fixture(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fixtures").join(name)
@@ -61,6 +62,11 @@ fn the_embedded_store_of_format_2_opens_with_all_keys_revisions_and_leases() {
 #[test]
 fn the_embedded_store_of_format_3_opens_with_all_keys_revisions_and_leases() {
     open_store("format-3");
+}
+
+#[test]
+fn the_embedded_store_of_format_4_opens_with_all_keys_revisions_and_leases() {
+    open_store("format-4");
 }
 
 fn open_store(format: &str) {
@@ -159,7 +165,8 @@ fn the_markers_of_an_interrupted_clone_and_rewind_are_understood() {
 
 /// The values that a key has had, those of the oldest format first.
 fn recorded_values(key: &str) -> Vec<String> {
-    let files = ["format-2/values.json", "format-3/values.json", "format-3/operations/values.json"].map(json_fixture);
+    let directories = ["format-2", "format-3", "format-3/operations", "format-4", "format-4/operations"];
+    let files = directories.map(|directory| json_fixture(&format!("{directory}/values.json")));
     let entries = files.iter().flat_map(|entries| entries.as_array().unwrap());
     let entries = entries.filter(|entry| entry["key"].as_str().unwrap().starts_with(key));
     let values: Vec<_> = entries.map(|entry| entry["value"].as_str().unwrap().to_owned()).collect();
@@ -181,7 +188,9 @@ fn includes(written: &Value, recorded: &Value) -> bool {
 #[test]
 fn no_field_of_a_recorded_dcs_value_is_lost() {
     type Rewrite = fn(&[u8]) -> String;
-    let rewrites: [(&str, Rewrite); 11] = [
+    let rewrites: [(&str, Rewrite); 13] = [
+        (keys::CLAIM, |value| keys::claims_json(keys::parse_claims(value))),
+        ("pgbouncer", |value| Record::parse(str::from_utf8(value).unwrap()).unwrap().to_json()),
         (keys::MEMBERS, |value| keys::member_json(&keys::parse_member(value))),
         (keys::STATUS, |value| keys::status_json(&keys::parse_status(value))),
         (keys::SYNC, |value| keys::sync_json(&keys::parse_sync(value))),
@@ -203,6 +212,31 @@ fn no_field_of_a_recorded_dcs_value_is_lost() {
     }
 }
 
+/// The test above proves nothing about a field that no recording has.
+#[test]
+fn the_recordings_have_the_fields_that_come_and_go() {
+    for (key, fields) in [
+        (keys::MEMBERS, "data stopped_at differences preloads plugins held_slots logins_fail watchdog_failed"),
+        (keys::STATUS, "lost_slots"),
+        (keys::CLAIM, "held leaving pitr upgrade"),
+        (keys::BACKUPS, "ownership is_successor check"),
+        (keys::UPGRADE, "follow_ups rebuilds"),
+        (keys::ROSTER, "port"),
+        (keys::CONFIG, "max_slot_wal_keep_percent poolers"),
+    ] {
+        let values = recorded_values(key).concat();
+        fields.split(' ').for_each(|field| assert!(values.contains(&format!("\"{field}\":")), "{key} lacks {field}"));
+    }
+}
+
+#[test]
+fn every_recorded_dynamic_configuration_is_valid() {
+    for recorded in recorded_values(keys::CONFIG) {
+        let config = serde_json::from_str(&recorded).unwrap();
+        assert_eq!(tamada_config::dynamic::new_mistakes(&Default::default(), &config, "raft"), [""; 0], "{recorded}");
+    }
+}
+
 #[test]
 fn a_recorded_pause_of_pgbouncer_is_ended_and_an_unfinished_recovery_is_not_started() {
     let mut cluster = TestCluster::new(DcsKind::Etcd, 1);
@@ -210,7 +244,8 @@ fn a_recorded_pause_of_pgbouncer_is_ended_and_an_unfinished_recovery_is_not_star
     cluster.write_configuration(0, &format!("pgbouncer: {{consoles: [{}]}}", pgbouncer.console()));
     pgbouncer.admin("PAUSE");
     assert!(pgbouncer.is_paused());
-    let record = recorded_values("pgbouncer").pop().unwrap().replace(":6432", &format!(":{}", pgbouncer.port));
+    let record = recorded_values("pgbouncer").into_iter().rfind(|record| record.contains(":6432")).unwrap();
+    let record = record.replace(":6432", &format!(":{}", pgbouncer.port));
     let record = ["n1", "n2", "n3"].into_iter().fold(record, |record, member| record.replace(member, "a"));
     cluster.etcdctl(&["put", "/service/test/pgbouncer", &record]);
     cluster.start(0);
@@ -230,7 +265,7 @@ fn the_lock_of_a_replicas_address_has_the_recorded_name_and_value() {
     with_machines(|| {
         const KEY: &str = "vip/fd00::11/leader";
         let mut cluster = TestCluster::on(Testbed::separate_machines(4), DcsKind::Etcd, 2, SHORT_TTL);
-        assert_eq!(recorded_values(KEY), ["n2", "n2"]);
+        assert_eq!(recorded_values(KEY), ["n2"; 3]);
         cluster.start(0);
         cluster.wait_for_cluster(0);
         cluster.testbed.machine(1).ip("address add fd00::2/64 dev net nodad");
@@ -249,6 +284,31 @@ fn the_directory_of_init_of_format_2_is_extended_and_installed() {
 #[test]
 fn the_directory_of_init_of_format_3_is_extended_and_installed() {
     extend_and_install_init("format-3");
+}
+
+#[test]
+fn the_directory_of_init_of_format_4_is_extended_and_installed() {
+    extend_and_install_init("format-4");
+}
+
+#[test]
+fn the_recorded_application_hosts_are_renewed_installed_and_taken_out() {
+    with_machines(|| {
+        let hosts = Hosts::new(1);
+        install(&hosts.cluster, "format-4/init.tar.gz", &hosts.home(0).join("init.tar.gz"));
+        let shown = hosts.succeeds(0, "tar -xzf init.tar.gz && tamada init show main");
+        assert!(shown.contains("plain=10.1.0.6") && shown.contains("pooled=10.1.0.7"), "{shown}");
+        // The members derive a pooler's passwords, so those of an installed pooler must not change.
+        hosts.succeeds(
+            0,
+            "tamada init renew main && cmp main/pooled/pgbouncer.users main-renewed/pooled/pgbouncer.users",
+        );
+        for (directory, file) in [("main/plain", "router.yml"), ("main/pooled", "pgbouncer.users")] {
+            let command = hosts.install_command(0, directory);
+            hosts.succeeds(0, &format!("PATH=$PATH:/usr/sbin {command} --skip-network-checks && test -s etc/{file}"));
+            hosts.succeeds(0, "tamada init uninstall --config-dir $PWD/etc && test ! -e etc");
+        }
+    });
 }
 
 /// No agent is started, and no certificate's time is checked, because the recorded ones expire.

@@ -4,13 +4,14 @@ use serde_json::{Value, json};
 use tamada_dcs::AuxiliaryKey;
 use tamada_model::SystemId;
 use tamada_testing::servers::KubernetesKind;
-use tamada_wire::keys::{failover_json, history_json, member_json, pitr_json, status_json, sync_json};
+use tamada_wire::keys::{claims_json, failover_json, history_json, member_json, pitr_json, status_json, sync_json};
 
 use crate::kubernetes::support::{LONG_TTL, Shared, TIMEOUT, assert_contains, done, leader, open_at, read};
 
 pub async fn the_annotations_of_each_format_are_read(shared: &Shared) {
     read_annotations(shared, "format-2", include_str!("../../../../../fixtures/format-2/kubernetes.json")).await;
     read_annotations(shared, "format-3", include_str!("../../../../../fixtures/format-3/kubernetes.json")).await;
+    read_annotations(shared, "format-4", include_str!("../../../../../fixtures/format-4/kubernetes.json")).await;
 }
 
 async fn read_annotations(shared: &Shared, namespace: &str, recorded: &str) {
@@ -54,6 +55,12 @@ async fn read_annotations(shared: &Shared, namespace: &str, recorded: &str) {
     assert_contains(request, r#""leader":"n1","member":"n2","scheduled_at":"2999-01-01T00:00:00"#);
     for name in ["n1", "n2"] {
         assert_includes(member_json(cluster.member(&name.into()).unwrap()), annotation(name, "status"));
+    }
+    if namespace >= "format-4" {
+        assert_includes(
+            claims_json(cluster.claims.as_ref().unwrap().value.clone()),
+            annotation("fixture-config", "tamada-claim"),
+        );
     }
     let pause = dcs.read_auxiliary(AuxiliaryKey::PgBouncer, TIMEOUT).await.unwrap().unwrap();
     assert_eq!(pause.value, annotation("fixture-config", "tamada-pgbouncer"));

@@ -139,3 +139,18 @@ async fn keep_written(path: PathBuf, mut contents: watch::Receiver<KnownMembers>
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_file_of_format_4_is_read() {
+        let known =
+            load(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fixtures/format-4/operations").join(FILE)).unwrap();
+        let url = |host: u8| format!("https://127.0.0.{host}:8008");
+        assert_eq!((known.scope.as_str(), known.configured), ("main", [1, 2, 3, 4].map(url).to_vec()));
+        assert!(known.members.contains(&url(1)) && known.former_members.contains(&url(4)));
+        assert!(known.database_system_identifier.is_some());
+    }
+}
