@@ -89,7 +89,7 @@ def parser() -> argparse.ArgumentParser:
     add("--size-gib", type=size_gib, default=10, help="of the database in real-size (default: %(default)s)")
     add("--rounds", type=rounds, default=500, help="switchovers and failovers of endurance (default: %(default)s)")
     add("--pg-bin", type=absolute, default="/usr/lib/postgresql/15/bin", metavar="DIR", help="default: %(default)s")
-    add("--majors", type=absolute, metavar="DIR", help="has 15/bin and 18/bin, for major-upgrade and real-size")
+    add("--majors", type=absolute, metavar="DIR", help="has 15/bin and 18/bin, for the scenarios with an upgrade")
     add("--pgbackrest", type=absolute, metavar="FILE", help="a pgBackRest that knows PostgreSQL 18, for real-size")
     add("--user", default="postgres", help="the servers' user (default: %(default)s)")
     add("--work", type=absolute, default="/var/tmp", metavar="DIR", help="for the data (default: %(default)s)")
@@ -143,7 +143,7 @@ def versions(settings: Settings, scenarios: list[str], dcses: list[Dcs], trials:
     if "real-size" in scenarios:
         needed |= {"pgbackrest": settings.pgbackrest, "new-pgbouncer": settings.new_pgbouncer}
         needed["driver-dir"] = settings.drivers and settings.drivers / "python/bin/python"
-    if "major-upgrade" in scenarios or "real-size" in scenarios:
+    if not set(scenarios).isdisjoint(plan.UPGRADES):
         needed["majors"] = settings.majors and settings.majors / "18/bin/postgres"
     if System.TAMADA in settings.systems:
         needed["tamada"] = settings.tamada

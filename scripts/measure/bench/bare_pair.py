@@ -113,16 +113,22 @@ class BarePair:
         self._session.close()
 
 
-@contextmanager
-def without_agents(cluster: InitCluster) -> Iterator[BarePair]:
-    """An agent leaves its server running if it stops in pause. The block must promote the standby."""
-    pair = BarePair(cluster, cluster.wait_for_quorum())
+def stop_agents(cluster: InitCluster) -> None:
+    """An agent leaves its server running if it stops in pause."""
+    primary = cluster.wait_for_primary()
     cluster.app.run(cluster.ctl_command("pause", "--wait"))
-    for member in (pair.old, pair.new):
+    for member in (primary, *cluster.replicas(primary)):
         assert member.agent
         member.agent.terminate()
         member.agent.wait(60)
         member.agent = None
+
+
+@contextmanager
+def without_agents(cluster: InitCluster) -> Iterator[BarePair]:
+    """The block must promote the standby."""
+    pair = BarePair(cluster, cluster.wait_for_quorum())
+    stop_agents(cluster)
     yield pair
     pair.close()
     for member in cluster.members:

@@ -26,6 +26,7 @@ from .scenarios import (
     scale,
     stalls,
     throughput,
+    upgrade_tables,
     vip_overlap,
     write_gap,
 )
@@ -37,7 +38,8 @@ from .scenarios.write_gap import Route
 ROUTING = ("switchover-vip", "switchover-router", "pgbouncer", "silent-host", "vip-overlap", "throughput", "idle")
 WITH_INIT = ("primary-hangs", "standby-stalls", "minority", "saturated", "idle-agent", "commit-latency")
 FAILURES = ("failover", "commit-stall", "dcs-outage", "fast-failover", "false-alarms")
-AT_SIZE = ("major-upgrade", "real-size", "endurance")
+UPGRADES = ("major-upgrade", "upgrade-tables", "real-size")
+AT_SIZE = (*UPGRADES, "endurance")
 SCENARIOS = ("drivers", *FAILURES, "dcs", "resources", "false-failovers", "scale", *ROUTING, *WITH_INIT, *AT_SIZE)
 # For the jobs whose length depends on the size or the rounds. Each of their steps has its own timeout.
 DAY = 24 * 3600
@@ -94,6 +96,11 @@ def stages(
         cases = {database.name: partial(major_upgrade.upgrade, database) for database in major_upgrade.DATABASES}
         for name, measure in {**cases, "ways-back": partial(major_upgrade.ways_back)}.items():
             planned += [[Job(f"upgrade-{name}-{run + 1}-tamada", measure)] for run in range(runs)]
+    if not set(scenarios).isdisjoint(UPGRADES) and System.TAMADA in systems:
+        for run in range(1, runs + 1):
+            if "major-upgrade" in scenarios or "upgrade-tables" in scenarios:
+                planned.append([Job(f"upgrade-tables-{run}-tamada", upgrade_tables.by_tamada)])
+            planned.append([Job(f"upgrade-floor-{run}", upgrade_tables.floor)])
     if "real-size" in scenarios and System.TAMADA in systems:
         planned.append([Job("real-size-tamada", real_size.life_cycle, timeout=DAY)])
     if "endurance" in scenarios and System.TAMADA in systems:

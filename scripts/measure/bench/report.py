@@ -33,6 +33,8 @@ def _target(row: Row) -> str:
         limit = "the other" if target.share == 1 else f"{target.share:g} × the other"
     if target.or_share:
         limit += f", or {target.or_share:g} × the other"
+    if target.or_margin:
+        limit += f", or the other + {quantity(target.or_margin, row.unit)}"
     return f"{'≥' if target.is_minimum else '≤'} {limit}"
 
 
@@ -44,6 +46,8 @@ def _verdict(row: Row, ours: list[float], others: list[float], expected: int) ->
         return "incomplete"
     if limit is not None and row.target.or_share and others:
         limit = max(limit, row.target.or_share * row.summarize(others))
+    if limit is not None and row.target.or_margin and others:
+        limit = max(limit, row.summarize(others) + row.target.or_margin)
     excess = row.summarize(ours) - (row.summarize(others) * row.target.share if limit is None else limit)
     shortfall = -excess if row.target.is_minimum else excess
     return f"**missed** by {quantity(shortfall, row.unit)}" if shortfall > 0 else "met"
@@ -75,7 +79,7 @@ def _cells(row: Row, samples: Sequence[Sample], settings: Settings) -> list[str]
     ours = values(samples, row.case, row.metric, System.TAMADA)
     others = values(samples, row.other_case or row.case, row.metric, System.TAMADA if row.other_case else System.PEER)
     expected = _expected_samples(row, settings)
-    if not ours and not (others and row.other):
+    if not ours and (row.other_case or not (others and row.other)):
         return [row.title, "", "", "", ""]
     other = f"{_figure(row, others, expected)} ({row.other})" if others and row.other else ""
     return [row.title, _figure(row, ours, expected), other, _target(row), _verdict(row, ours, others, expected)]

@@ -17,6 +17,8 @@ class Target:
     share: float = 1
     # The target is also met at this multiple of the other figure.
     or_share: float = 0
+    # The target is also met this far above the other figure.
+    or_margin: float = 0
 
 
 @dataclass(frozen=True)
@@ -206,9 +208,16 @@ def _upgrade(title: str, database: str) -> list[Row]:
     ]
 
 
+def _upgrade_pause(title: str, case: str) -> Row:
+    return Row(title, case, "gap_s", "s", Target(8, or_margin=1.5), "floor", other_case="upgrade-floor")
+
+
 MAJOR_UPGRADE = [
     *_upgrade("100 tables, 100 MiB", "small"),
     *_upgrade("100 tables, 2 GiB", "large"),
+    _upgrade_pause("**2,000 tables, 500 connections**: write pause", "upgrade-tables"),
+    Row("`pg_upgrade` alone, in the floor", "upgrade-floor", "pg_upgrade_s", "s"),
+    Row("commits lost, in all", "upgrade-tables", "lost_commits", "", ZERO, summarize=sum),
     Row("**5,000 tables, 20,000 files**: write pause", "upgrade-many-files", "gap_s", "s"),
     Row("peak memory of an agent", "upgrade-many-files", "peak_rss_mib", "MiB", Target(100), summarize=max),
     Row("**`--abort`**: until writable", "upgrade-ways-back", "abort_s", "s", Target(5)),
@@ -243,7 +252,8 @@ REAL_SIZE = [
     *_step("**Crash recovery and rewind** of that host", "rewind"),
     *_step("**`backups setup`**: rolling restart and full backup", "backup"),
     *_step("**`pitr`**, until both members run", "pitr", has_gap=False),
-    *_step("**`upgrade`**, with its check and the statistics", "upgrade"),
+    *_step("**`upgrade`**, with its check and the statistics", "upgrade", has_gap=False),
+    _upgrade_pause("longest write gap", "real-size-upgrade"),
     Row("Commits lost, in all", "real-size", "lost_commits", "", ZERO),
     Row("Longest time without a sign of progress", "real-size", "silence_s", "s"),
     Row("Longest `fsync` on the shared disk", "real-size", "fsync_s", "s"),

@@ -55,11 +55,11 @@ def _start(database: Database, env: Environment) -> InitCluster:
     return cluster
 
 
-def _request(cluster: InitCluster, *options: str) -> Process:
+def request_upgrade(cluster: InitCluster, *options: str) -> Process:
     return cluster.app.spawn("tamadactl", cluster.ctl_command("upgrade", "--force", *options))
 
 
-def _await(cluster: InitCluster, request: Process, major: int) -> None:
+def await_version(cluster: InitCluster, request: Process, major: int) -> None:
     if request.wait(UPGRADE_TIMEOUT) != 0:
         raise BenchError(f"tamadactl failed; see {cluster.app.log_file('tamadactl')}")
     version = int(cluster.sql(cluster.wait_for_primary(), "show server_version_num"))
@@ -70,7 +70,7 @@ def _await(cluster: InitCluster, request: Process, major: int) -> None:
 def upgrade(database: Database, env: Environment) -> Iterator[Sample]:
     cluster = _start(database, env)
     with Writer(cluster.app, cluster.app.address, proxies.PGBOUNCER_PORT) as writer:
-        _await(cluster, _request(cluster, f"--to={NEW}"), NEW)
+        await_version(cluster, request_upgrade(cluster, f"--to={NEW}"), NEW)
         writer.wait_for_commits()
     values = {
         "gap_s": writer.longest_gap(),
@@ -92,10 +92,10 @@ def _seconds_until_writable(cluster: InitCluster, option: str) -> float:
         except BenchError:
             return False
 
-    start, request = time.monotonic(), _request(cluster, option)
+    start, request = time.monotonic(), request_upgrade(cluster, option)
     wait_for("the old version commits", commits, interval=0.05)
     seconds = time.monotonic() - start
-    _await(cluster, request, OLD)
+    await_version(cluster, request, OLD)
     return seconds
 
 
@@ -104,12 +104,12 @@ def ways_back(env: Environment) -> Iterator[Sample]:
     cluster = _start(SMALL, env)
     primary = cluster.wait_for_quorum()
     postmaster = Path("/proc", cluster.sql(primary, "select pg_read_file('postmaster.pid')").split()[0])
-    aborted = _request(cluster, f"--to={NEW}")
+    aborted = request_upgrade(cluster, f"--to={NEW}")
     wait_for("the primary has stopped", lambda: not postmaster.exists())
     wait_for("pg_upgrade runs", lambda: "pg_upgrade" in map(process_name, primary.host.pids()))
     abort = _seconds_until_writable(cluster, "--abort")
     aborted.wait(UPGRADE_TIMEOUT)
     cluster.wait_for_quorum()
-    _await(cluster, _request(cluster, f"--to={NEW}"), NEW)
+    await_version(cluster, request_upgrade(cluster, f"--to={NEW}"), NEW)
     values = {"abort_s": abort, "rollback_s": _seconds_until_writable(cluster, "--rollback")}
     yield Sample("upgrade-ways-back", System.TAMADA, values)
