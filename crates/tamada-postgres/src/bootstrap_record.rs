@@ -51,8 +51,15 @@ pub(crate) fn digest(section: &Document) -> String {
 }
 
 fn read(config: &PostgresConfig) -> Option<(String, String)> {
-    let text = fs::read_to_string(path(config)).ok()?;
-    text.trim().split_once(' ').map(|(stage, digest)| (stage.to_owned(), digest.to_owned()))
+    parse(&fs::read_to_string(path(config)).ok()?)
+}
+
+/// The stage and the digest. A part of a digest would stand for another method, so that the configured one would
+/// overwrite the data again.
+pub fn parse(text: &str) -> Option<(String, String)> {
+    let (stage, digest) = text.trim().split_once(' ')?;
+    let is_whole = digest.len() == 8 && digest.bytes().all(|digit| digit.is_ascii_hexdigit());
+    (is_whole || stage == UNFINISHED).then(|| (stage.to_owned(), digest.to_owned()))
 }
 
 /// The digest of the method whose recovery has not finished.
@@ -155,8 +162,11 @@ mod tests {
         assert_eq!((status(&first), status(&second)), (MethodStatus::AlreadyRun, MethodStatus::Due));
         record_use(&with(&second)).unwrap();
         assert_eq!(status(&second), MethodStatus::AlreadyRun);
-        fs::write(path(&config), "").unwrap();
-        assert_eq!(status(&first), MethodStatus::AlreadyRun);
+        let whole = fs::read(path(&config)).unwrap();
+        for length in 0..whole.len() - 1 {
+            fs::write(path(&config), &whole[..length]).unwrap();
+            assert_eq!([status(&first), status(&second)], [MethodStatus::AlreadyRun; 2], "cut after {length} bytes");
+        }
         fs::remove_dir_all(&config.data_dir).unwrap();
     }
 }
