@@ -162,11 +162,7 @@ impl Markers {
     /// Kills the processes that outlived the agent which started them.
     pub fn kill_leftover_processes(&self, marker: Marker) {
         let Some(text) = self.read(marker) else { return };
-        let mut words = text.split_whitespace();
-        let same_boot = words.next() == Some(table::boot_id());
-        let mut number = || words.next().and_then(|word| word.parse::<u64>().ok());
-        let (group, ticks) = (number().and_then(|group| i32::try_from(group).ok()), number());
-        let (true, Some(group), Some(ticks)) = (same_boot, group, ticks) else { return };
+        let Some((group, ticks)) = process_group(&text, table::boot_id()) else { return };
         let leader = table::stat(group);
         // A group leader with another start time is an unrelated process. If the leader has exited, its ID cannot be
         // reused while the group exists.
@@ -187,6 +183,15 @@ impl Markers {
             && (is_marked_inside(data_dir) || !data_dir.join("global/pg_control").exists())
             && !Baseline::load(self).has_other_data(data_dir)
     }
+}
+
+/// The process group in a marker of this boot, and the start time of its leader.
+///
+/// The line is written in place, so it counts only with its end. A signal to group 1 would go to every process.
+pub fn process_group(text: &str, boot_id: &str) -> Option<(i32, u64)> {
+    let mut words = text.split_once('\n')?.0.split_whitespace();
+    words.next().filter(|boot| *boot == boot_id)?;
+    Some((words.next()?.parse().ok().filter(|group| *group > 1)?, words.next()?.parse().ok()?))
 }
 
 /// These block for as long as the disk does.
@@ -232,6 +237,14 @@ pub(crate) fn unmark_inside(data_dir: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_whole_line_of_this_boot_names_a_process_group() {
+        assert_eq!(process_group("b 18343 239170\n", "b"), Some((18343, 239_170)));
+        for text in ["b\n", "a 18343 239170\n", "b 18343 239", "b 1 239170\n", "b -2 239170\n"] {
+            assert_eq!(process_group(text, "b"), None, "{text}");
+        }
+    }
 
     #[test]
     fn interrupted_copy_differs_from_a_restored_directory() {

@@ -63,8 +63,12 @@ impl Postgres {
 }
 
 fn read(data_dir: &Path) -> Option<(Lsn, Recovered)> {
-    let text = fs::read_to_string(data_dir.join(FILE)).ok()?;
-    let (end, recovered) = text.trim_end().split_once(' ')?;
+    parse(&fs::read_to_string(data_dir.join(FILE)).ok()?)
+}
+
+/// A line without its end is refused, because a part of a time may be another time.
+pub fn parse(text: &str) -> Option<(Lsn, Recovered)> {
+    let (end, recovered) = text.split_once('\n')?.0.split_once(' ')?;
     Lsn::parse(end).zip(Recovered::parse(recovered))
 }
 
@@ -93,5 +97,12 @@ mod tests {
     fn the_record_of_format_4_is_read() {
         let (_, recovered) = read(&crate::testing::fixture("format-4/agent")).unwrap();
         assert!(matches!(recovered, Recovered { kind: RecoveryKind::PointInTime, last_commit: Some(_) }));
+    }
+
+    #[test]
+    fn a_part_of_the_record_names_no_last_commit() {
+        let text = "0/3000060 recovered, last commit 2030-01-01 12:34:56+00\n";
+        assert!(parse(text).is_some());
+        assert_eq!((0..text.len()).find_map(|length| parse(&text[..length])), None);
     }
 }
