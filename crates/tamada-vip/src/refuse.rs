@@ -68,7 +68,7 @@ fn filter(ip: IpAddr) -> [SockFilter; 4] {
 }
 
 /// The reply to an Ethernet frame, if that is a SYN for `ip` and was sent to `mac`.
-fn reset(frame: &[u8], ip: IpAddr, mac: [u8; 6]) -> Option<Vec<u8>> {
+pub fn reset(frame: &[u8], ip: IpAddr, mac: [u8; 6]) -> Option<Vec<u8>> {
     let (ethernet, packet) = frame.split_at_checked(ETHERNET_HEADER).filter(|(ethernet, _)| ethernet[..6] == mac)?;
     let (client, ours, payload) = tcp_in(packet, ip)?;
     let syn = payload.first_chunk::<20>().filter(|header| header[FLAGS] & (SYN | ACK | RST) == SYN)?;
@@ -90,7 +90,7 @@ fn reset(frame: &[u8], ip: IpAddr, mac: [u8; 6]) -> Option<Vec<u8>> {
 fn tcp_in(packet: &[u8], ip: IpAddr) -> Option<(&[u8], &[u8], &[u8])> {
     match ip {
         IpAddr::V4(ip) => {
-            let header = packet.first_chunk::<20>()?;
+            let header = packet.first_chunk::<20>().filter(|header| header[0] & 0x0f >= 5)?;
             let is_whole = header[6] & 0x3f == 0 && header[7] == 0;
             let payload = packet.get(usize::from(header[0] & 0x0f) * 4..)?;
             (is_whole && header[9] == TCP && header[16..] == ip.octets())
@@ -118,6 +118,9 @@ mod tests {
         assert_eq!(reply[34..48], [0x15, 0x38, 0xc0, 0, 0, 0, 0, 0, 0, 0, 0, 8, 0x50, RST | ACK]);
         assert_eq!(checksum(&reply[14..34]), [0, 0]);
         assert!((0..syn.len()).all(|length| reset(&syn[..length], ip, mac).is_none()));
+        let mut short_header = syn.clone();
+        (short_header[14], short_header[27]) = (0x40, SYN);
+        assert_eq!(reset(&short_header, ip, mac), None, "the IP header is read as that of TCP");
         for (what, at, value) in [("MAC", 5, 2), ("fragment", 21, 1), ("UDP", 23, 17), ("IP", 33, 11), ("ACK", 47, ACK)]
         {
             let mut other = syn.clone();
