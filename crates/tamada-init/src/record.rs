@@ -207,7 +207,7 @@ impl Record {
 
 /// `synchronous` is not among the arguments: earlier releases know no `--async`, and their clusters are asynchronous
 /// without it.
-fn describe(options: &Options, secrets: &Secrets) -> Value {
+pub fn describe(options: &Options, secrets: &Secrets) -> Value {
     let mut description = json!({
         "arguments": cli::arguments(options), "synchronous": options.is_synchronous, "adopted": options.adopted,
         "secrets": secrets.to_json(), "shared_hba": true,
@@ -218,7 +218,7 @@ fn describe(options: &Options, secrets: &Secrets) -> Value {
     description
 }
 
-fn describe_hosts(cluster: &Cluster) -> Value {
+pub fn describe_hosts(cluster: &Cluster) -> Value {
     let describe = |host: &Host| {
         let role = ROLES.iter().find(|(role, _)| *role == host.role).map(|(_, word)| word);
         json!({"name": host.name, "address": host.address.to_string(), "role": role, "added": host.is_added})
@@ -226,10 +226,14 @@ fn describe_hosts(cluster: &Cluster) -> Value {
     cluster.hosts.iter().map(describe).collect()
 }
 
-fn parse(text: &str) -> Option<(Options, Secrets)> {
+pub fn parse(text: &str) -> Option<(Options, Secrets)> {
     let description: Value = serde_json::from_str(text).ok()?;
     let arguments: Vec<String> = serde_json::from_value(description.get("arguments")?.clone()).ok()?;
     let matches = cli::definition().no_binary_name(true).try_get_matches_from(arguments).ok()?;
+    // A subcommand needs neither a name nor hosts.
+    if matches.subcommand().is_some() {
+        return None;
+    }
     let secrets = Secrets::from_json(description.get("secrets")?)?;
     let is_synchronous = description.get("synchronous").map_or(Some(false), Value::as_bool)?;
     let adopted = serde_json::from_value(description["adopted"].clone()).ok()?;
@@ -239,7 +243,7 @@ fn parse(text: &str) -> Option<(Options, Secrets)> {
 }
 
 /// The outer `None` means that the text is damaged.
-fn parse_hosts(text: &str) -> Option<Option<Vec<Host>>> {
+pub fn parse_hosts(text: &str) -> Option<Option<Vec<Host>>> {
     let description: Value = serde_json::from_str(text).ok()?;
     let Some(hosts) = description.get(HOSTS) else { return Some(None) };
     let parse = |entry: &Value| {
@@ -255,7 +259,7 @@ fn parse_hosts(text: &str) -> Option<Option<Vec<Host>>> {
     hosts.as_array()?.iter().map(parse).collect::<Option<_>>().map(Some)
 }
 
-fn parse_applications(text: &str) -> Option<Vec<Application>> {
+pub fn parse_applications(text: &str) -> Option<Vec<Application>> {
     let description: Value = serde_json::from_str(text).ok()?;
     let applications: Option<Vec<Application>> = serde_json::from_value(description[APPLICATIONS].clone()).ok()?;
     Some(applications.unwrap_or_default()).filter(|all| all.iter().all(|each| host::name(&each.name).is_ok()))
@@ -295,6 +299,12 @@ mod tests {
         let mut stored = new.to_json();
         stored.as_object_mut().unwrap().retain(|name, _| !name.ends_with("key"));
         assert_eq!(Secrets::from_json(&stored), Some(Secrets { key, restapi_key, ..new }));
+    }
+
+    #[test]
+    fn the_arguments_of_a_subcommand_describe_no_cluster() {
+        let description = json!({"arguments": ["show", "main"], "secrets": Secrets::generate().unwrap().to_json()});
+        assert_eq!(parse(&description.to_string()), None);
     }
 
     #[test]
