@@ -152,3 +152,9 @@ fn show(failure: &Failure, console: &mut Console) {
         Failure::Aborted => console.print_error("Aborted!"),
     }
 }
+
+/// The reader and the writer of the declared state, for the properties in `tamada-fuzz`.
+pub mod readers {
+    pub use crate::commands::apply::file::{export, parse};
+    pub use crate::commands::apply::merge::Merge;
+}

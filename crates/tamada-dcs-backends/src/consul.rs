@@ -2,7 +2,7 @@
 //!
 //! `docs/operate/consul.md` states what the backend assumes about Consul.
 
-mod api;
+pub(crate) mod api;
 mod backend;
 mod keys;
 mod lock;
@@ -10,9 +10,9 @@ mod member;
 mod raw_key;
 mod restore;
 mod service;
-mod session;
-mod store;
-mod txn;
+pub(crate) mod session;
+pub(crate) mod store;
+pub(crate) mod txn;
 mod watch;
 
 pub use backend::{Consul, leaves_on_terminate};

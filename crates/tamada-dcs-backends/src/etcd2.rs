@@ -9,7 +9,7 @@ mod client;
 mod keys;
 mod lock;
 mod raw_key;
-mod reply;
+pub(crate) mod reply;
 mod request;
 mod topology;
 mod watch;

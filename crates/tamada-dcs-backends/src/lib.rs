@@ -42,3 +42,12 @@ pub fn open(config: &DcsConfig, scope: DcsScope) -> Result<Arc<dyn Dcs>, DcsErro
         }
     }
 }
+
+/// The readers of replies, for the properties in `tamada-fuzz`.
+pub mod readers {
+    pub use crate::consul::api::{Access, Api, classify};
+    pub use crate::consul::session::minimum_ttl;
+    pub use crate::consul::store::Range;
+    pub use crate::consul::txn::{Rollback, last_index, rollback};
+    pub use crate::etcd2::reply::{Outcome, header, outcome, without_v2};
+}

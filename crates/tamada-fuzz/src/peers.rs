@@ -11,6 +11,7 @@ mod rest_request;
 mod router_packets;
 mod runtime;
 mod store_files;
+mod vip_packets;
 mod zookeeper_replies;
 
 use crate::Target;
@@ -34,4 +35,4 @@ macro_rules! targets {
     };
 }
 
-targets!(raft_peer, store_files, etcd_endpoint, router_packets, zookeeper_replies, rest_request);
+targets!(raft_peer, store_files, etcd_endpoint, router_packets, zookeeper_replies, rest_request, vip_packets);

@@ -2,10 +2,15 @@
 //!
 //! Each target has several readers, of which the first byte of the input chooses one.
 
+mod cluster_records;
 mod configuration;
 mod connection_string;
+mod dcs_replies;
 mod dcs_values;
+mod declared_state;
 mod ha_cycle;
+mod init_record;
+mod markers;
 mod pg_hba;
 mod timeline_history;
 mod tool_output;
@@ -26,8 +31,19 @@ macro_rules! targets {
     };
 }
 
-pub const TARGETS: &[&Target] =
-    targets![dcs_values, configuration, connection_string, pg_hba, timeline_history, upgrade_manifest, tool_output];
+pub const TARGETS: &[&Target] = targets![
+    dcs_values,
+    configuration,
+    connection_string,
+    pg_hba,
+    timeline_history,
+    upgrade_manifest,
+    tool_output,
+    dcs_replies,
+    markers,
+    init_record,
+    declared_state
+];
 
 /// A function that checks the properties and returns whether the input was accepted, and inputs that it accepts.
 enum Reader {
@@ -85,6 +101,12 @@ fn reads_back<T: PartialEq + Debug>(
     let written = write(&value);
     assert_eq!(read(&written), Some(value), "written as {written}");
     true
+}
+
+/// What may be left of a text that was cut off: each of the last 16 lengths, and up to 16 others.
+fn beginnings(text: &str) -> impl Iterator<Item = &str> {
+    let tail = text.len().saturating_sub(16);
+    (0..tail).step_by(tail / 16 + 1).chain(tail..text.len()).filter_map(|length| text.get(..length))
 }
 
 #[cfg(test)]

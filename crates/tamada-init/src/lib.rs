@@ -93,3 +93,11 @@ fn run(matches: &ArgMatches, script: &mut Script) -> Result<String, Error> {
         }
     }
 }
+
+/// The readers of files, with their writers, for the properties in `tamada-fuzz`.
+pub mod readers {
+    pub use crate::adopt::debian::conf::setting;
+    pub use crate::cluster::Cluster;
+    pub use crate::record::{describe, describe_hosts, parse, parse_applications, parse_hosts};
+    pub use crate::render::configuration;
+}

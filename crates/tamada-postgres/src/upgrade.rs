@@ -11,7 +11,7 @@ mod jobs;
 pub(crate) mod manifest;
 pub mod marker;
 mod needs;
-mod notes;
+pub(crate) mod notes;
 mod pg_upgrade;
 mod programs;
 mod rebuilds;

@@ -8,7 +8,7 @@ pub mod beside;
 mod check;
 pub mod restore;
 mod rules;
-mod stanza;
+pub(crate) mod stanza;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -70,3 +70,9 @@ impl Context {
         self.reports.borrow().clone()
     }
 }
+
+/// What reads a repository's records and a program's output, for the properties in `tamada-fuzz`.
+pub mod readers {
+    pub use crate::backups::stanza::rules::{Wait, next, recognize};
+    pub use crate::vip::failure::masked;
+}

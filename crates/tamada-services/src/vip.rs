@@ -12,7 +12,7 @@
 mod addresses;
 mod clients;
 mod copy;
-mod failure;
+pub(crate) mod failure;
 mod primary;
 mod programs;
 mod replica;

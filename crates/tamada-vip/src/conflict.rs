@@ -77,7 +77,7 @@ fn send_request(ip: IpAddr, index: u32, mac: Mac) -> io::Result<Socket> {
 }
 
 /// The MAC address in a packet that answers for `ip`.
-fn holder(packet: &[u8], ip: IpAddr) -> Option<Mac> {
+pub fn holder(packet: &[u8], ip: IpAddr) -> Option<Mac> {
     let (is_answer, mac) = match ip {
         IpAddr::V4(ip) => (packet.get(14..18)? == ip.octets() && packet[7] == ARP_REPLY, 8..14),
         IpAddr::V6(ip) => (packet.get(8..24)? == ip.octets() && packet[0] == ADVERTISEMENT, 26..32),

@@ -6,7 +6,7 @@
 
 mod ledger;
 mod raw;
-mod sockets;
+pub(crate) mod sockets;
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;

@@ -23,3 +23,10 @@ pub use error::{Capability, VipError};
 pub use keeper::{Keeper, Status};
 pub use netlink::{has_carrier, is_present};
 pub use plan::Desired;
+
+/// The readers of packets and netlink messages, for the properties in `tamada-fuzz`.
+pub mod readers {
+    pub use crate::conflict::holder;
+    pub use crate::connections::sockets::{endpoints, message};
+    pub use crate::refuse::reset;
+}

@@ -4,9 +4,9 @@
 //! continues an interrupted one.
 
 mod effects;
-mod file;
+pub(crate) mod file;
 mod members;
-mod merge;
+pub(crate) mod merge;
 #[cfg(test)]
 mod tests;
 

@@ -1,6 +1,6 @@
 //! Dispatches to the commands, each of which has its own file.
 
-mod apply;
+pub(crate) mod apply;
 mod backup;
 mod backups;
 mod backups_setup;

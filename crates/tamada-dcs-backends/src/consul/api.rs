@@ -131,7 +131,7 @@ impl Api {
     }
 }
 
-fn classify(response: &Response) -> Verdict {
+pub fn classify(response: &Response) -> Verdict {
     match response.status {
         429 => {
             Verdict::RetryAfter { reason: message(response), delay: response.retry_after().unwrap_or(RATE_LIMIT_PAUSE) }

@@ -147,7 +147,7 @@ fn creation_error(api: &Api, response: &Response) -> DcsError {
 
 /// The lower bound in `Invalid Session TTL '500000000', must be between [10s=24h0m0s]`. Asking the agent for its
 /// configuration would need another permission, and only the Raft leader's value counts.
-fn minimum_ttl(error: &str) -> Option<Duration> {
+pub fn minimum_ttl(error: &str) -> Option<Duration> {
     let mut rest = error.split_once(INVALID_TTL)?.1.split_once('[')?.1.split_once('=')?.0;
     let mut milliseconds = 0.0;
     while !rest.is_empty() {

@@ -143,7 +143,7 @@ impl Api {
         if self.restricts_names.load(Ordering::Relaxed) { range.with_plain_name() } else { range }
     }
 
-    fn listing(&self, range: Range<'_>, response: &Response) -> Result<Listing, DcsError> {
+    pub fn listing(&self, range: Range<'_>, response: &Response) -> Result<Listing, DcsError> {
         let entries = self.array(self.requested(range), response)?;
         let is_wanted = |found: &Option<Entry>| found.as_ref().is_none_or(|found| range.contains(&found.key));
         let entries = entries.iter().map(entry).filter(is_wanted).collect::<Option<_>>();

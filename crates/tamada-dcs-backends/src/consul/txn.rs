@@ -90,7 +90,7 @@ impl Txn {
 
 /// Why Consul has rolled a transaction back, the most important first.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-enum Rollback {
+pub enum Rollback {
     Denied(String),
     CheckFailed,
     SessionLost,
@@ -138,13 +138,13 @@ impl Api {
     }
 }
 
-fn last_index(response: &Response) -> Result<u64, DcsError> {
+pub fn last_index(response: &Response) -> Result<u64, DcsError> {
     let reply = json(response)?;
     let results = reply.get("Results").ok_or_else(|| malformed(response))?;
     Ok(results.as_array().and_then(|results| results.last()?["KV"]["ModifyIndex"].as_u64()).unwrap_or(0))
 }
 
-fn rollback(operations: &Value, reply: &Value) -> Option<Rollback> {
+pub fn rollback(operations: &Value, reply: &Value) -> Option<Rollback> {
     let classify = |error: &Value| {
         let reason = error["What"].as_str()?.to_owned();
         let verb = operations[usize::try_from(error["OpIndex"].as_u64()?).ok()?]["KV"]["Verb"].as_str()?;

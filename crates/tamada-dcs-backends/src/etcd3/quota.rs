@@ -15,7 +15,7 @@ pub async fn used_percent(config: &Etcd3Config, deadline: Deadline) -> Option<u8
 }
 
 /// A negative quota, which is no limit, gives 0.
-fn percent(metrics: &str) -> Option<u8> {
+pub fn percent(metrics: &str) -> Option<u8> {
     let value = |name: &str| metrics.lines().find_map(|line| line.strip_prefix(name)?.parse::<f64>().ok());
     let quota = value("etcd_server_quota_backend_bytes ").filter(|quota| *quota != 0.0)?;
     Some((value("etcd_mvcc_db_total_size_in_bytes ")? * 100.0 / quota) as u8)

@@ -78,6 +78,6 @@ impl Search<'_> {
 }
 
 /// The endpoints of one entry of etcd's member list in JSON.
-pub(crate) fn client_urls(member: &Value) -> impl Iterator<Item = Endpoint> {
+pub fn client_urls(member: &Value) -> impl Iterator<Item = Endpoint> {
     member["clientURLs"].as_array().into_iter().flatten().filter_map(|url| Endpoint::parse(url.as_str()?))
 }

@@ -196,11 +196,13 @@ pub fn examples() -> Vec<Vec<u8>> {
         ("POST /tamada/hba", json!({"rules": ["host all all all trust"]})),
         ("POST /tamada/vip", json!({"address": "10.0.0.9", "opened": [["10.0.0.5:40000", 5432]], "list": true})),
         ("POST /tamada/parameters", json!({"parameters": {"work_mem": "4MB"}})),
+        ("POST /tamada/parameters", json!({"parameters": {}, "proposed": {"ttl": 20}, "stored": {"ttl": 30}})),
         ("POST /tamada/backups/trial", json!({"repository": "/backups", "mark": 1})),
         ("POST /tamada/events", json!({"scope": "main", "member": "a", "channels": ["command"], "events": [event]})),
     ];
     let raw = [
         "GET /replica?lag=16MB&replication_state=streaming&tag_clonefrom=tru%65 HTTP/1.0\r\n\r\n".to_owned(),
+        "GET /tamada/topology HTTP/1.1\r\n\r\nGET /tamada/watch?version=0a HTTP/1.1\r\n\r\n".to_owned(),
         "OPTIONS /read-only HTTP/1.0\r\n\r\n".to_owned(),
         "GET /readiness?lag=1.5kB&mode=write HTTP/1.1\r\nHost: b\r\n\r\nGET /metrics HTTP/1.1\r\n\r\n".to_owned(),
         "GET /cluster HTTP/1.1\r\n\r\nGET /tamada/why HTTP/1.1\r\n\r\nGET /patroni HTTP/1.1\r\n\r\n".to_owned(),

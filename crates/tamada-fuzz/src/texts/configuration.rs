@@ -4,11 +4,12 @@
 
 use std::path::Path;
 use std::sync::LazyLock;
+use std::{env, fs, process, thread};
 
 use serde_json::{Value, json};
 use tamada_config::pooler::Pooler;
 use tamada_config::rows::{self, Row};
-use tamada_config::{Environment, Layers, LocalConfig, dynamic, yaml};
+use tamada_config::{Environment, Layers, LocalConfig, dynamic, value_at, yaml};
 use tamada_dcs_backends::kubernetes::kubeconfig;
 use tamada_model::document::patch;
 use tamada_model::{Document, RepositoryUrl};
@@ -23,14 +24,16 @@ pub const MEMORY_LIMIT: usize = 80 * MIB;
 
 pub(super) const READERS: &[Reader] = &[
     Bytes(any_yaml, yaml_files),
-    Text(|text| load(&[("PATRONI_CONFIGURATION", text)]).is_some_and(check), agent_files),
-    Text(|text| load(&variables(text)).is_some_and(check), || owned(&[VARIABLES])),
+    Text(|text| names_no_file(text) && load(&[("PATRONI_CONFIGURATION", text)]).is_some_and(check), agent_files),
+    Text(|text| names_no_file(text) && load(&variables(text)).is_some_and(check), || owned(&[VARIABLES])),
     Text(dynamic_configuration, dynamic_configurations),
     Text(dcs_url, || owned(&["etcd3://a:2379,[::1]/service", "kubernetes://kind/pg?labels=a=b&use_endpoints=true"])),
     Text(repository, || owned(&["/mnt/backups", "s3://bucket/main?endpoint=s3.example:9000&uri-style=path"])),
     Text(pooler, || owned(&["10.0.0.5", "fd00::5", "[::ffff:10.0.0.5]:6432", "App1.example.com:6432"])),
     Text(kubeconfig, || KUBECONFIG_USERS.map(|user| format!("{KUBECONFIG}{user}\n")).into()),
     Text(vip_manager, || owned(VIP_MANAGER)),
+    Text(drop_in, || owned(&["# empty\n", "name: b\nraft: {password: other}\n", "raft: null\ntags: {nosync: true}"])),
+    Bytes(secret_file, || vec!["\u{feff}hunter2\r\n".into()]),
 ];
 
 const SAMPLE_FILE: &str = include_str!("../../../../packaging/tamada.sample.yml");
@@ -56,7 +59,7 @@ fn any_yaml(bytes: &[u8]) -> bool {
 }
 
 /// What aliases have expanded is only loaded. Each later step would copy it, slowly and without new paths in the code.
-fn small_json(value: &impl serde::Serialize) -> Option<String> {
+pub fn small_json(value: &impl serde::Serialize) -> Option<String> {
     let mut buffer = vec![0; MAX_INPUT];
     let mut free = buffer.as_mut_slice();
     serde_json::to_writer(&mut free, value).ok()?;
@@ -87,6 +90,46 @@ fn load(variables: &[(&str, &str)]) -> Option<LocalConfig> {
     let variables = variables.iter().chain(&[("HOME", "/var/lib/postgresql")]);
     let environment = Environment::new(variables.map(|(name, value)| ((*name).to_owned(), (*value).to_owned())));
     tamada_config::load(None, environment).ok().filter(|local| may_be_checked(local.document()))
+}
+
+/// A key such as `password_file` would make the loader read whichever file of this machine the input names.
+fn names_no_file(text: &str) -> bool {
+    let text = text.to_lowercase();
+    text.split("_file").skip(1).all(|rest| rest.starts_with(|c: char| c == '_' || c.is_ascii_lowercase()))
+}
+
+/// Loads a file that has one drop-in, and takes `raft.password` from a file.
+fn load_files(drop_in: &str, secret: &[u8]) -> Option<LocalConfig> {
+    let directory = env::temp_dir().join(format!("tamada-fuzz-{}-{:?}", process::id(), thread::current().id()));
+    let (file, secret_file) = (directory.join("tamada.yml"), directory.join("secret"));
+    fs::create_dir_all(directory.join("tamada.yml.d")).unwrap();
+    fs::write(&file, json!({"scope": "main", "name": "a", "raft": {"password_file": secret_file}}).to_string())
+        .unwrap();
+    fs::write(directory.join("tamada.yml.d/10.yml"), drop_in).unwrap();
+    fs::write(secret_file, secret).unwrap();
+    let loaded = tamada_config::load(Some(&file), Environment::new([]));
+    fs::remove_dir_all(directory).unwrap();
+    loaded.ok().filter(|local| may_be_checked(local.document()))
+}
+
+/// A drop-in changes only the sections that it names.
+fn drop_in(text: &str) -> bool {
+    let Some(local) = names_no_file(text).then(|| load_files(text, b"hunter2")).flatten() else { return false };
+    let Ok(given) = yaml::parse(text) else { return false };
+    for (section, path, value) in [("scope", "scope", "main"), ("raft", "raft.password", "hunter2")] {
+        assert!(given.get(section).is_some() || value_at(local.document(), path) == Some(&json!(value)));
+    }
+    true
+}
+
+/// The file gives one line or an error, and `--print` does not show it.
+fn secret_file(content: &[u8]) -> bool {
+    let Some(local) = load_files("", content) else { return false };
+    let secret = value_at(local.document(), "raft.password").and_then(Value::as_str);
+    assert_eq!(secret.is_some(), local.unread_secrets(|_| true).is_empty());
+    assert!(secret.is_none_or(|secret| !secret.is_empty() && !secret.contains(['\0', '\r', '\n'])));
+    assert!(!local.to_yaml().contains("password:"));
+    secret.is_some()
 }
 
 /// As the agent, `tamadactl`, a voter and a router do.

@@ -23,13 +23,13 @@ use tamada_wire::beside::BesideResponse;
 use tamada_wire::diagnostics::{self, Diagnostics};
 use tamada_wire::events::EventsDocument;
 use tamada_wire::hba::HbaStatus;
-use tamada_wire::stanza::ClusterRecord;
+use tamada_wire::parameters::ParametersResponse;
 use tamada_wire::vip::ConnectionsReply;
 use tamada_wire::{backups, fixture, json, keys, rest, time};
 
 use super::Reader::{self, Text};
 use super::configuration::{SAMPLE, defaults};
-use super::{ha_cycle, owned, reads_back};
+use super::{cluster_records, ha_cycle, owned, reads_back};
 use crate::MIB;
 
 /// Two bytes of JSON can be a list of 288 bytes, and a member's tags are copied a few times.
@@ -47,16 +47,18 @@ pub(super) const READERS: &[Reader] = &[
     Text(catalog, || owned(&[sample!("backups")])),
     Text(why, || owned(&[sample!("why")])),
     Text(topology, topologies),
-    Text(events, || vec![EVENTS.to_owned()]),
-    Text(response::<Diagnostics>, || owned(&[sample!("diagnostics")])),
+    Text(json_response::<EventsDocument>, || vec![EVENTS.to_owned()]),
+    Text(response::<Diagnostics>, diagnostics_examples),
     Text(response::<diagnostics::Settings>, || owned(&[sample!("settings")])),
     Text(response::<HbaStatus>, || owned(&[HBA_STATUS])),
     Text(response::<BesideResponse>, || owned(&[BESIDE])),
     Text(response::<TrialResponse>, || owned(&[r#"{"result":"passed","marks":[7],"needs_restart":true}"#])),
     Text(response::<ConnectionsReply>, || owned(&[r#"{"count":2,"connections":[["[fd00::5]:40000",5432]]}"#])),
-    Text(cluster_record, || owned(&[CLUSTER_RECORD])),
+    Text(cluster_records::read, cluster_records::examples),
     Text(citus_event, || owned(&[r#"{"type":"before_demote","group":1,"leader":"a","timeout":30,"cooldown":10}"#])),
     Text(timestamp, || owned(&["2030-01-01 00:00:00.5+01:00", "2030/01/01 00:00 UTC", "Tue, 1 Jan 2030 00:00:00 GMT"])),
+    Text(member_status, || owned(&[sample!("status-primary"), sample!("status-replica")])),
+    Text(json_response::<ParametersResponse>, || owned(&[PARAMETERS])),
 ];
 
 /// Stands for the response of another member to `GET /patroni`.
@@ -125,6 +127,7 @@ fn use_outside_the_cycle(cluster: &Cluster, settings: &Settings) {
     let now = Wall::from_micros(1_800_000_000_000_000);
     cluster.duplicate_names(now).for_each(|refused| drop(refused.describe(now)));
     tamada_pg_client::hba::members::hosts(cluster);
+    let _ = cluster.claim().map(|claim| claim.silence_to_replace("switchover", now));
     Sealed::of(cluster).open(&SAMPLE.checked.secrets_keys);
     if let Some(pitr) = cluster.pitr.as_ref().map(|key| &key.value) {
         let (member, plan, archived_timeline) = (pitr.member.clone(), pitr.plan.clone(), pitr.last_timeline);
@@ -198,6 +201,21 @@ fn sync(text: &str) -> Option<SyncState> {
 const MORE_VALUES: &[&str] = &[
     concat!("failover ", r#"{"leader":"a","site":"east","scheduled_at":"2026-11-23T09:10:05+00:00"}"#),
     "failover a:b",
+    concat!(
+        "claim ",
+        r#"{"held":{"id":"1","command":"member remove c","by":"dba","renewed_at":"2026-11-23T09:00:00+00:00","#,
+        r#""ttl_ms":30000,"leaving":{"member":"c","node":"10.0.0.3:2222","node_id":"ff"}},"pitr":{"id":1,"by":"dba"}}"#
+    ),
+    concat!(
+        "backups ",
+        r#"{"ownership":{"id":"ab","repository":"main /r","term":0,"withheld":true,"take_over":false,"#,
+        r#""rival":{"is_successor":true,"leader":"db1","timeline":2}}}"#
+    ),
+    concat!(
+        "members/b ",
+        r#"{"role":"replica","data":"rewind failed","logins_fail":true,"outdated_sync":"1","#,
+        r#""equivalence":{"differences":["d"],"preloads":["p"],"plugins":["pgoutput"]}}"#
+    ),
     "optime/leader 67419744",
     "members/b postgres://10.0.0.2:5433/postgres?application_name=http%3A%2F%2F10.0.0.2%3A8008%2Fpatroni",
     concat!(
@@ -315,14 +333,31 @@ pub fn response<T: Serialize + DeserializeOwned + PartialEq + Debug>(text: &str)
     reads_back(text, |text| serde_json::from_str::<T>(text).ok(), |value| json::spaced(&json!(value)))
 }
 
-const CLUSTER_RECORD: &str = r#"{"id":"ab","term":2,"seen":["cd"],"cluster":"main","leader":"db1 at 10.0.0.1",
-"history":{"timeline":22,"ancestors":[[1,"0/3000060"]]},"roles":["postgres","replicator",null],
-"configuration":{"ttl":3},"written_at":"2030-01-01T02:00:00+00:00"}"#;
-
-fn cluster_record(text: &str) -> bool {
-    drop(serde_json::from_str::<ClusterRecord>(text).map(|record| record.lineage()));
-    response::<ClusterRecord>(text)
+/// For types that cannot be compared.
+fn json_response<T: Serialize + DeserializeOwned>(text: &str) -> bool {
+    reads_back(text, |text| serde_json::from_str::<T>(text).ok().map(|value| json!(value)), json::spaced)
 }
+
+fn member_status(text: &str) -> bool {
+    let Some(status) = rest::MemberStatus::parse(text.as_bytes()) else { return false };
+    assert_ne!(status.position(), Some(Lsn::ZERO), "an unknown position is taken for the first one");
+    status.role().is_some()
+}
+
+/// The sample, and the sample with the parts that it lacks.
+fn diagnostics_examples() -> Vec<String> {
+    let mut full = json::object(sample!("diagnostics").as_bytes()).unwrap();
+    tamada_model::document::patch(&mut full, &json::object(MORE_DIAGNOSTICS.as_bytes()).unwrap());
+    vec![sample!("diagnostics").to_owned(), json!(full).to_string()]
+}
+
+const MORE_DIAGNOSTICS: &str = r#"{"login":{"obstacle":"lock","detail":"d"},"preconditions":{"etcd_used_percent":81},
+"equivalence":{"is_pending":false,"differences":[{"code":"c","text":"t","affected":["app"],"affected_count":1}]},
+"services":[{"name":"vip","failures":1,"has_stopped":false,"problems":["p"]}],
+"server":{"wraparound":{"holders":[{"kind":"slot","name":"s","age":7}],
+"transactions":{"used":3,"vacuum_at":2,"limit":9,"database":"app","allows_connections":true},
+"multixacts":{"used":1,"vacuum_at":2,"limit":9,"database":"app","allows_connections":true}}}}"#;
+const PARAMETERS: &str = r#"{"warnings":["w"],"progress":{"state":"applied","pending_restart":["p"],"problems":[]}}"#;
 
 /// Compares the JSON, because times are written in whole seconds.
 fn why(text: &str) -> bool {
@@ -342,11 +377,6 @@ fn topologies() -> Vec<String> {
     let mut legacy = rest::status_document(&fixture::leader(), fixture::now());
     legacy["members"] = rest::cluster_document(&cluster, "main", rest::ClusterMode::default())["members"].take();
     vec![rest::TopologyDocument::of(&cluster, "main").to_json().to_string(), legacy.to_string()]
-}
-
-fn events(text: &str) -> bool {
-    let read = |text: &str| serde_json::from_str::<EventsDocument>(text).ok().map(|events| json!(events));
-    reads_back(text, read, json::spaced)
 }
 
 const EVENTS: &str = r#"{"scope":"main","member":"a","channels":["webhook"],"events":[

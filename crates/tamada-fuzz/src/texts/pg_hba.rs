@@ -7,10 +7,11 @@ use tamada_model::{MemberName, PgMajor, SyncMethod, SyncNames, units};
 use tamada_pg_client::hba::members::{Host, Hosts};
 use tamada_pg_client::hba::{line, members, order};
 use tamada_postgres::append_setting;
+use tamada_postgres::hba::router;
 use tamada_postgres::readers::{auto_conf, files, validate};
 
 use super::Reader::{self, Text};
-use super::owned;
+use super::{owned, reads_back};
 use crate::MIB;
 
 /// A line of two bytes is a rule of about 370.
@@ -25,6 +26,10 @@ pub(super) const READERS: &[Reader] = &[
     Text(any_value, || owned(&["1.5GB", "0x10 kB", "it's \\n\n", "1e3ms"])),
     Text(sync_names, || owned(&[r#"ANY 2 (a, "b""c", 7)"#, "FIRST 1 (*)", "a,b"])),
     Text(any_standbys, || owned(&["a\nany\n\"b\", c\n*\nä"])),
+    Text(router_bypasses, || {
+        owned(&["host all bob 10.9.9.9/32 reject\nhost a a {members} cert\nhost all all all md5"])
+    }),
+    Text(debian_setting, || owned(&["Data_Directory = '/var/lib/it''s\\\\main' # comment", "include_dir conf.d"])),
 ];
 
 const RULES: &str = r#"hostssl replication,"a ""b" +ops {members} cert # comment
@@ -59,6 +64,29 @@ fn rules(text: &str) -> bool {
     order::shadows(&all, position, &hosts);
     order::fold(others, "hostnossl replication replicator {members} md5", &hosts);
     true
+}
+
+/// The time grows with the third power of the number of rules.
+const MAX_COMPARED_BYTES: usize = 1024;
+
+/// No rule is bypassed if the first one rejects every login. What an `@file` holds is unknown, so it may be reported.
+fn router_bypasses(text: &str) -> bool {
+    let bypasses = |text: String| router::bypasses(&line::rules(&[text]), &hosts(), &[], &[[10, 0, 0, 1].into()]);
+    if text.len() > MAX_COMPARED_BYTES {
+        return false;
+    }
+    assert!(text.contains('@') || bypasses(format!("host all,replication all all reject\n{text}")).is_empty());
+    !bypasses(text.to_owned()).is_empty()
+}
+
+/// A line of a cluster that `tamada init` adopts. It looks only for paths, which have no control characters.
+fn debian_setting(line: &str) -> bool {
+    let write = |(name, value): &(String, String)| {
+        let mut written = String::new();
+        append_setting(&mut written, name, value);
+        written
+    };
+    !line.contains(char::is_control) && reads_back(line, tamada_init::readers::setting, write)
 }
 
 /// Whatever a member publishes as its host, it gets one rule, and that rule's method stays.

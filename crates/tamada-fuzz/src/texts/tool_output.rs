@@ -34,6 +34,17 @@ pub(super) const READERS: &[Reader] = &[
     Text(listing, || owned(&[LISTING])),
     Text(|text| backup_manifest::parse(text, Path::new("/data")).is_some(), || owned(&[BACKUP_MANIFEST])),
     Bytes(wal_segments, || vec![segments_example()]),
+    Text(|text| readers::crash_message(text).is_some(), || owned(&[CRASH])),
+    Text(trial_start, || {
+        owned(&["WARNING:  invalid parameter \"a\"\nDEBUG:  invoking IpcMemoryCreate(size=2147483648)"])
+    }),
+    Text(|text| readers::s3_error(text).is_some(), || owned(&[S3_ERROR])),
+    Text(
+        |text| readers::UpgradeNotes::default().add_suspects(text),
+        || owned(&["In database: a\n  (oid=16400) s.i\n"]),
+    ),
+    Text(refused_login, || owned(&[r#"no pg_hba.conf entry for host "fd00::5", user "a", database "b""#])),
+    Text(vip_program, || owned(&[r#"curl -H "Authorization: Bearer abc" --token x https://u:p@h/?api_key=é failed"#])),
 ];
 
 const CONTROLDATA: &str = "Database system identifier:           7277694203142172922
@@ -113,6 +124,33 @@ fn server_log(text: &str) -> bool {
         !validate::error_message(text).is_empty(),
     ];
     found == [true; 6]
+}
+
+const CRASH: &str = "PANIC:  could not write to file\nLOG:  checkpointer process (PID 7) was terminated by signal 6\n";
+const S3_ERROR: &str = "ERROR: [039]: HTTP request failed with 400 (Bad Request):\n*** Path/Query ***:\nGET /b\n\
+                        x-amz-security-token: x\n<Error><Code>ExpiredToken</Code><Message>expired</Message></Error>";
+
+/// The parameters pass only if the server has come as far as its shared memory.
+fn trial_start(log: &str) -> bool {
+    let Some(problems) = readers::start_problems(log, 1 << 30) else { return false };
+    assert!(!problems.is_empty() || log.contains("IpcMemoryCreate"));
+    true
+}
+
+/// The address goes into a command that the operator pastes.
+fn refused_login(message: &str) -> bool {
+    let address = tamada_pg_client::hba::refused_address(message);
+    assert!(address.chars().all(|c| c.is_ascii_alphanumeric() || ":./".contains(c)));
+    address != "IP/32"
+}
+
+/// A secret is hidden wherever it stands in the line, and the line cannot add another one to the log.
+fn vip_program(line: &str) -> bool {
+    const SECRET: &str = "hunter2hunter2";
+    let (before, after) = line.split_at_checked(line.len() / 2).unwrap_or((line, ""));
+    let shown = tamada_services::readers::masked(&format!("{before}{SECRET}{after}"), vec![SECRET]);
+    assert!(!shown.contains(SECRET) && !shown.contains(char::is_control), "{shown}");
+    true
 }
 
 const RESTORED_FILE: &str =

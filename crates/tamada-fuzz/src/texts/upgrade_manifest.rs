@@ -6,12 +6,12 @@ use std::path::Path;
 
 use tamada_init::Application;
 use tamada_postgres::readers::upgrade_manifest::{self as manifest, Entry, RelationFile, Size};
-use tamada_postgres::readers::{SlotRecord, UpgradeMarker, fstab, last_good, ownership, pid_file, slot_files};
+use tamada_postgres::readers::{self, fstab, last_good, ownership, pid_file, slot_files};
 use tamada_router::KnownMembers;
 use tamada_wire::events::EventsFile;
 
 use super::Reader::{self, Bytes, Text};
-use super::dcs_values::{not_default, response};
+use super::dcs_values::response;
 use super::{owned, reads_back};
 use crate::MIB;
 
@@ -21,10 +21,7 @@ pub const MEMORY_LIMIT: usize = 24 * MIB;
 pub(super) const READERS: &[Reader] = &[
     Bytes(stored_manifest, || vec![write(&entries(ENTRIES))]),
     Text(any_entries, || owned(&[ENTRIES])),
-    Text(
-        |text| reads_back(text, |text| UpgradeMarker::parse(text.as_bytes()), UpgradeMarker::text),
-        || owned(&[MARKER]),
-    ),
+    Bytes(pg_authid, || vec![pg_authid_example()]),
     Text(last_good_record, || owned(&[include_str!("../../../../fixtures/format-2/agent/tamada.last-good.json")])),
     Text(events_file, || owned(&[EVENTS_FILE])),
     Text(
@@ -40,9 +37,9 @@ pub(super) const READERS: &[Reader] = &[
         |hex| slot_files::bytes(Some(hex)).and_then(|state| slot_files::restart_lsn(&state)).is_some(),
         || vec!["0a".repeat(104)],
     ),
-    Text(
-        |text| reads_back(text, |text| not_default(SlotRecord::parse(text.as_bytes())), SlotRecord::text),
-        || owned(&[r#"{"permanent":["a"],"awaited":{"a":{"fork":"0/5000A28"},"b":{"created":"1/20"}}}"#]),
+    Bytes(
+        |map| readers::pg_authid_filenode(map).is_some(),
+        || vec![[0x0059_2717, 2, 1262, 1262, 1260, 16400].map(u32::to_ne_bytes).concat()],
     ),
     Text(response::<KnownMembers>, || owned(&[KNOWN_MEMBERS])),
     Text(response::<Application>, || owned(&APPLICATIONS)),
@@ -108,9 +105,25 @@ fn entries(text: &str) -> Vec<Item> {
     text.lines().filter(|line| line.len() <= LONGEST_LINE).filter_map(item).collect()
 }
 
-const MARKER: &str = r#"{"path":"/data.upgrade-state","id":1,"stage":"built","new_system_id":"7277694203142172922",
-"from":"15","to":"17","data_dir":"/data","wal_dir":"/wal","tablespaces":["/a"],"socket_dir":"/tmp/s",
-"install_user":"postgres","old_control":4242}"#;
+/// Each name is tried in a login, in a packet where a zero byte would end it.
+fn pg_authid(heap: &[u8]) -> bool {
+    let names = readers::superusers(heap);
+    assert!(names.len() <= 16 && names.iter().all(|name| name.len() <= 64 && !name.contains('\0')));
+    names == ["postgres"]
+}
+
+/// A page's header with one line pointer, and a row that has `rolsuper` and `rolcanlogin`.
+fn pg_authid_example() -> Vec<u8> {
+    let (mut page, tuple, row) = (vec![0; 136], 32, 56);
+    let mut put = |at: usize, bytes: &[u8]| page[at..][..bytes.len()].copy_from_slice(bytes);
+    put(12, &28_u16.to_ne_bytes());
+    put(18, &0x2004_u16.to_ne_bytes());
+    put(24, &((1 << 15) | tuple as u32).to_ne_bytes());
+    put(tuple + 22, &[24]);
+    put(row + 4, b"postgres");
+    put(row + 68, &[1; 5]);
+    page
+}
 
 fn last_good_record(text: &str) -> bool {
     let Some(record) = last_good::parse(text.as_bytes(), "n1") else { return false };

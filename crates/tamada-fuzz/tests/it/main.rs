@@ -26,8 +26,9 @@ macro_rules! test_each {
 }
 
 test_each! {
-    raft_peer, store_files, etcd_endpoint, router_packets, zookeeper_replies, rest_request,
+    raft_peer, store_files, etcd_endpoint, router_packets, zookeeper_replies, rest_request, vip_packets,
     dcs_values, configuration, connection_string, pg_hba, timeline_history, upgrade_manifest, tool_output,
+    dcs_replies, markers, init_record, declared_state,
 }
 
 #[test]

@@ -10,7 +10,7 @@
 //!
 //! These directories belong to `postgres`, so root must call this with that user's permissions.
 
-mod conf;
+pub(crate) mod conf;
 
 use std::ffi::OsStr;
 use std::fs;

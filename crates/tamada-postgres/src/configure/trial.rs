@@ -157,7 +157,7 @@ fn host_memory() -> Option<i64> {
 }
 
 /// `None` if the postmaster ended early without a message. The log also has the environment, so it is never quoted whole.
-fn start_problems(log: &str, memory: Option<i64>, pool: Option<Pool>) -> Option<BTreeSet<String>> {
+pub(crate) fn start_problems(log: &str, memory: Option<i64>, pool: Option<Pool>) -> Option<BTreeSet<String>> {
     let (log, rest) = log.split_once("invoking IpcMemoryCreate(size=").unwrap_or((log, ""));
     let size = rest.split_once(')').and_then(|(size, _)| size.parse::<i64>().ok());
     let problem = |line: &str| {

@@ -30,7 +30,7 @@ impl Hba {
     }
 }
 
-fn bypasses(lines: &[String], hosts: &Hosts, own_users: &[Item], sources: &[IpAddr]) -> Vec<Bypass> {
+pub fn bypasses(lines: &[String], hosts: &Hosts, own_users: &[Item], sources: &[IpAddr]) -> Vec<Bypass> {
     let mut rules = Rule::all(lines, hosts);
     rules.retain(|rule| !rule.method().is_empty() && rule.connections.0[0] != [Item::Transport(Transport::Socket)]);
     // The agents are known by their certificates, and their rules admit no application.

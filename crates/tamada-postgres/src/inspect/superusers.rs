@@ -23,8 +23,11 @@ const LP_NORMAL: u32 = 1;
 pub(crate) fn read(data_dir: &Path) -> Vec<String> {
     let global = data_dir.join("global");
     let map = fs::read(global.join("pg_filenode.map")).unwrap_or_default();
-    let heap = fs::read(global.join(filenode(&map).unwrap_or(PG_AUTHID).to_string())).unwrap_or_default();
-    let page_size = usize::from(u16_at(&heap, PD_PAGESIZE_VERSION).unwrap_or_default() & 0xFF00).max(1024);
+    in_heap(&fs::read(global.join(filenode(&map).unwrap_or(PG_AUTHID).to_string())).unwrap_or_default())
+}
+
+pub fn in_heap(heap: &[u8]) -> Vec<String> {
+    let page_size = usize::from(u16_at(heap, PD_PAGESIZE_VERSION).unwrap_or_default() & 0xFF00).max(1024);
     let mut found: Vec<_> = heap.chunks(page_size).flat_map(rows).filter_map(superuser).collect();
     found.sort();
     found.dedup();
@@ -32,7 +35,7 @@ pub(crate) fn read(data_dir: &Path) -> Vec<String> {
 }
 
 /// The map is a magic number, a count, and pairs of an OID and its file. `VACUUM FULL` changes the file.
-fn filenode(map: &[u8]) -> Option<u32> {
+pub fn filenode(map: &[u8]) -> Option<u32> {
     let mut pairs = map.chunks_exact(8).skip(1).take(u32_at(map, 4)? as usize);
     u32_at(pairs.find(|pair| u32_at(pair, 0) == Some(PG_AUTHID))?, 4)
 }

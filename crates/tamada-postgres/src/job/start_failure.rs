@@ -147,7 +147,7 @@ pub(crate) fn last_crash(data_dir: &Path, copied: Option<&CapturedOutput>) -> Op
 
 /// The postmaster's line about the last process that crashed, or that process's own message. The `DETAIL` is left out,
 /// because it quotes the statement.
-fn crash_message(output: &str) -> Option<String> {
+pub fn crash_message(output: &str) -> Option<String> {
     let output = output.rfind("starting PostgreSQL").map_or(output, |at| &output[at..]);
     let is_crash = |(severity, text): &(&str, &str)| {
         let Some((process, end)) = text.split_once(" (PID ") else { return false };

@@ -8,7 +8,7 @@ const RENEW: &str = "renew them with `tamadactl backups setup --s3-key KEY --s3-
 const METADATA_SERVICE: &str = "169.254.169.254";
 
 /// `None` if the text reports neither a response of S3 nor a missing instance role.
-pub(crate) fn summary(text: &str) -> Option<String> {
+pub fn summary(text: &str) -> Option<String> {
     if text.contains(METADATA_SERVICE) || text.contains("role to retrieve temporary credentials not found") {
         let quote = text.lines().find(|line| !line.contains("WARN: ")).unwrap_or_default().trim();
         return Some(format!("this host has no S3 keys, and gets none from an instance role ({quote})"));

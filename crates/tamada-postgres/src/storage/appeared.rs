@@ -65,13 +65,14 @@ pub(crate) struct Baseline {
 impl Baseline {
     /// A layout of an earlier version has no baseline, so the markers alone decide.
     pub fn load(markers: &Markers) -> Self {
-        let read = || {
-            let layout: Value = serde_json::from_str(&markers.read(Marker::Layout)?).ok()?;
-            let saved = layout.get("baseline")?;
-            let empty = serde_json::from_value(saved.get("empty")?.clone()).ok()?;
-            Some(Self { empty, is_staged: saved.get("staged")?.as_bool()? })
-        };
+        let read = || Self::in_layout(&serde_json::from_str(&markers.read(Marker::Layout)?).ok()?);
         read().unwrap_or_default()
+    }
+
+    pub(super) fn in_layout(layout: &Value) -> Option<Self> {
+        let saved = layout.get("baseline")?;
+        let empty = serde_json::from_value(saved.get("empty")?.clone()).ok()?;
+        Some(Self { empty, is_staged: saved.get("staged")?.as_bool()? })
     }
 
     pub(super) fn to_json(&self) -> Value {

@@ -53,7 +53,7 @@ fn unnumbered(name: &str) -> Option<&str> {
 
 /// The content of the marker file.
 #[derive(Serialize, Deserialize, Debug)]
-struct Plan {
+pub struct Plan {
     /// They are created first, in this order, which begins with the new place of the data directory.
     directories: Vec<PathBuf>,
     /// From and to. `global` is first and `PG_VERSION` last, so that neither half can be started.

@@ -275,7 +275,7 @@ impl Layout {
         tree::link(link, &pg_wal)
     }
 
-    pub fn save(&self, markers: &Markers) {
+    pub fn text(&self) -> String {
         let text = |path: &PathBuf| Value::from(path.to_string_lossy());
         let links = self.tablespace_links.iter().map(|(oid, location)| (oid.clone(), text(location)));
         let saved = json!({
@@ -289,7 +289,11 @@ impl Layout {
             "rolled_back": self.rolled_back,
             "baseline": self.baseline.to_json(),
         });
-        if let Err(error) = markers.write_text(Marker::Layout, &saved.to_string()) {
+        saved.to_string()
+    }
+
+    pub fn save(&self, markers: &Markers) {
+        if let Err(error) = markers.write_text(Marker::Layout, &self.text()) {
             tracing::warn!(
                 "could not record the storage layout ({error}); if the copy is interrupted, clean up by hand"
             );
@@ -297,10 +301,14 @@ impl Layout {
     }
 
     pub(super) fn load(config: &PostgresConfig, markers: &Markers) -> Option<Self> {
-        let saved: Value = serde_json::from_str(&markers.read(Marker::Layout)?).ok()?;
+        Self::parse(&markers.read(Marker::Layout)?, config.data_dir.clone())
+    }
+
+    pub fn parse(text: &str, data_dir: PathBuf) -> Option<Self> {
+        let saved: Value = serde_json::from_str(text).ok()?;
         let field = |name: &str| saved.get(name).cloned();
         Some(Self {
-            data_dir: config.data_dir.clone(),
+            data_dir,
             created: saved.get("created")?.as_bool()?,
             host_entries: serde_json::from_value(field("host_entries")?).ok()?,
             wal_link: serde_json::from_value(field("wal_link")?).ok()?,
@@ -309,7 +317,7 @@ impl Layout {
             tablespaces: serde_json::from_value(field("tablespaces")?).ok()?,
             fingerprint: saved.get("fingerprint")?.as_u64(),
             rolled_back: saved.get("rolled_back")?.as_bool()?,
-            baseline: Baseline::load(markers),
+            baseline: Baseline::in_layout(&saved).unwrap_or_default(),
         })
     }
 }

@@ -28,7 +28,7 @@ struct Usage {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(super) struct Locations(BTreeMap<PathBuf, Usage>);
+pub struct Locations(BTreeMap<PathBuf, Usage>);
 
 /// The locations that the data directory links to. Their own disks are not read.
 pub(crate) fn linked(data_dir: &Path) -> BTreeSet<PathBuf> {
@@ -57,9 +57,12 @@ impl Postgres {
 }
 
 impl Locations {
-    pub fn load(markers: &Markers) -> Self {
-        let text = markers.read(Marker::Tablespaces).unwrap_or_default();
-        let entries: BTreeMap<PathBuf, Value> = serde_json::from_str(&text).unwrap_or_default();
+    pub(super) fn load(markers: &Markers) -> Self {
+        Self::parse(&markers.read(Marker::Tablespaces).unwrap_or_default())
+    }
+
+    pub fn parse(text: &str) -> Self {
+        let entries: BTreeMap<PathBuf, Value> = serde_json::from_str(text).unwrap_or_default();
         let usage = |entry: Value| Usage { until: entry["until"].as_u64(), has_files: entry["has_files"] == true };
         Self(entries.into_iter().map(|(location, entry)| (location, usage(entry))).collect())
     }
@@ -90,9 +93,13 @@ impl Locations {
         if after == before {
             return Ok(());
         }
-        let entries = after.0.iter().map(|(location, usage)| {
+        markers.write_text(Marker::Tablespaces, &after.text())
+    }
+
+    pub fn text(&self) -> String {
+        let entries = self.0.iter().map(|(location, usage)| {
             (location.to_string_lossy(), json!({"until": usage.until, "has_files": usage.has_files}))
         });
-        markers.write_text(Marker::Tablespaces, &entries.collect::<Value>().to_string())
+        entries.collect::<Value>().to_string()
     }
 }

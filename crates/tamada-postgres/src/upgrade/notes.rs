@@ -25,14 +25,14 @@ pub(super) type Relations = BTreeMap<String, BTreeSet<u32>>;
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Notes {
+pub struct Notes {
     /// The partitioned and foreign tables that had statistics.
     pub analyzed: Relations,
     /// The relations whose contents the new version may compute differently, and why.
     pub suspects: Relations,
     pub causes: BTreeSet<String>,
     /// What has to be rebuilt of them.
-    pub stale: Vec<Stale>,
+    pub(super) stale: Vec<Stale>,
     /// The warnings of `pg_upgrade` that name no relation, so that no catalog shows their cure.
     pub warnings: BTreeSet<String>,
 }

@@ -115,7 +115,7 @@ impl Notes {
     }
 
     /// Returns whether the list names a relation.
-    fn add_suspects(&mut self, list: &str) -> bool {
+    pub fn add_suspects(&mut self, list: &str) -> bool {
         let (mut database, mut has_found) = ("", false);
         for line in list.lines() {
             database = line.strip_prefix("In database: ").unwrap_or(database);
@@ -129,7 +129,7 @@ impl Notes {
     }
 
     /// Records the suspects' rows in the upgraded catalogs. Returns them with the names of their databases.
-    pub async fn record_stale(&mut self, server: &PrivateServer<'_>) -> Result<Vec<(String, Stale)>, PgError> {
+    pub(super) async fn record_stale(&mut self, server: &PrivateServer<'_>) -> Result<Vec<(String, Stale)>, PgError> {
         let sql = format!("SELECT oid, datname, {OTHER_COLLATION} FROM pg_database WHERE datallowconn ORDER BY 2");
         let mut found = Vec::new();
         for row in rows(&mut connect(&server.target()).await?, &sql).await? {
@@ -147,7 +147,7 @@ impl Notes {
     }
 
     /// What the operator has to do about these objects and the other warnings; `None` if nothing.
-    pub fn describe(&self, stale: &[(String, Stale)]) -> Option<String> {
+    pub(super) fn describe(&self, stale: &[(String, Stale)]) -> Option<String> {
         let remedies = stale.iter().map(|(database, stale)| format!("in the database {database}, {}", stale.remedy));
         let rebuild = listed(remedies).map(|remedies| {
             let causes = quote(self.causes.iter().map(String::as_str));

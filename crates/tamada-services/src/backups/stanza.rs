@@ -3,7 +3,7 @@
 //!
 //! One member reads and writes the repository. Every member makes pgBackRest obey the result in the `backups` key.
 
-mod rules;
+pub(crate) mod rules;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -50,7 +50,7 @@ impl fmt::Display for Failure {
     }
 }
 
-fn masked<'a>(line: &'a str, mut secrets: Vec<&'a str>) -> String {
+pub fn masked<'a>(line: &'a str, mut secrets: Vec<&'a str>) -> String {
     let parts = secrets.iter().copied().flat_map(|secret| secret.split([':', ' ', '\r', '\n']));
     let parts: Vec<_> = parts.filter(|part| part.len() >= MIN_PART).collect();
     secrets.extend(parts.into_iter().chain(labelled(line).into_iter().take(MAX_CHARS)));

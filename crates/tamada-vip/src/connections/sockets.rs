@@ -56,14 +56,14 @@ fn request() -> Vec<u8> {
 }
 
 /// The type and the body of the first message, and the messages after it.
-fn message(bytes: &[u8]) -> Option<(u16, &[u8], &[u8])> {
+pub fn message(bytes: &[u8]) -> Option<(u16, &[u8], &[u8])> {
     let length = u32::from_ne_bytes(*bytes.first_chunk()?) as usize;
     let body = bytes.get(HEADER..length)?;
     Some((u16::from_ne_bytes([bytes[4], bytes[5]]), body, bytes.get(length.next_multiple_of(4)..).unwrap_or_default()))
 }
 
 /// The local and the remote end in a `struct inet_diag_msg`.
-fn endpoints(body: &[u8]) -> Option<(SocketAddr, SocketAddr)> {
+pub fn endpoints(body: &[u8]) -> Option<(SocketAddr, SocketAddr)> {
     let endpoint = |port: usize, address: usize| {
         let octets = body.get(address..)?;
         let ip = match i32::from(body[0]) {

@@ -72,7 +72,7 @@ impl Conf {
 }
 
 /// The name in lower case, and the value.
-fn setting(line: &str) -> Option<(String, String)> {
+pub fn setting(line: &str) -> Option<(String, String)> {
     let line = line.trim_start();
     let (name, rest) = line.split_at(line.find(|c: char| !c.is_ascii_alphanumeric() && !"_.".contains(c))?);
     let rest = rest.trim_start_matches([' ', '\t', '=']);
