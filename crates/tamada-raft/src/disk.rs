@@ -44,7 +44,7 @@ pub(crate) use tables::{Change, Item};
 
 use backend::DiskMonitor;
 use directory::Directory;
-use writer::{Job, Queue, When};
+use writer::{Queue, Then};
 
 /// The file format. Increase it when an older version could no longer read the file.
 pub const FORMAT: u64 = 1;
@@ -146,7 +146,7 @@ impl Disk {
     pub async fn close(&self) {
         self.inner.monitor.end();
         let (done, ended) = oneshot::channel();
-        self.inner.queue.send(Job::Stop(done));
+        self.inner.queue.send(Vec::new(), Then::Stop(done));
         // An error means that the writer has already stopped.
         let _ = ended.await;
         let open = locked(&self.inner.open).take();
@@ -166,12 +166,12 @@ impl Disk {
 
     /// Calls `done`, on the writer thread, when the changes are durable or have failed.
     pub(crate) fn write(&self, changes: Vec<Change>, done: impl FnOnce(io::Result<()>) + Send + 'static) {
-        self.inner.queue.send(Job::Write(changes, When::Now(Box::new(done))));
+        self.inner.queue.send(changes, Then::Call(Box::new(done)));
     }
 
     /// For changes that may be lost in a crash. They are committed with the next write, in order.
     pub(crate) fn write_later(&self, changes: Vec<Change>) {
-        self.inner.queue.send(Job::Write(changes, When::Later));
+        self.inner.queue.postpone(changes);
     }
 
     /// Returns when the changes are durable.

@@ -4,8 +4,8 @@
 //! change as for a hundred, so everything queued during one commit goes into the next (group commit).
 
 use std::io;
-use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, Sender};
+use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ use tracing::warn;
 
 use super::backend::DiskMonitor;
 use super::error::{DiskError, catch_panic, closed};
+use super::locked;
 use super::seen::CommitMarker;
 use super::tables::{self, Change};
 use crate::clock;
@@ -30,27 +31,34 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 pub(super) type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 
-pub(super) enum When {
-    /// Commit now, and call this when the changes are durable.
-    Now(Done),
-    /// Commit with the next immediate write.
-    Later,
-}
-
-pub(super) enum Job {
-    Write(Vec<Change>, When),
+/// What follows when a job's changes are durable.
+pub(super) enum Then {
+    Call(Done),
     Stop(oneshot::Sender<()>),
 }
 
+type Job = (Vec<Change>, Then);
+
 /// The channel is unbounded, but holds only a few jobs, because openraft waits for each write before it issues the
 /// next.
-#[derive(Clone)]
-pub(super) struct Queue(Sender<Job>);
+pub(super) struct Queue {
+    jobs: Sender<Job>,
+    /// These go with the next job, so that they do not wake the writer.
+    postponed: Mutex<Vec<Change>>,
+}
 
 impl Queue {
+    pub(super) fn postpone(&self, changes: Vec<Change>) {
+        locked(&self.postponed).extend(changes);
+    }
+
     /// If the writer has stopped, the job fails with "closed".
-    pub(super) fn send(&self, job: Job) {
-        if let Err(mpsc::SendError(Job::Write(_, When::Now(done)))) = self.0.send(job) {
+    pub(super) fn send(&self, changes: Vec<Change>, then: Then) {
+        let mut postponed = locked(&self.postponed);
+        postponed.extend(changes);
+        let sent = self.jobs.send((std::mem::take(&mut *postponed), then));
+        drop(postponed);
+        if let Err(mpsc::SendError((_, Then::Call(done)))) = sent {
             done(Err(closed()));
         }
     }
@@ -88,7 +96,7 @@ pub(super) fn start(
         waiting: Vec::new(),
     };
     thread::Builder::new().name("store-writer".to_owned()).spawn(move || writer.run(&jobs))?;
-    Ok(Queue(queue))
+    Ok(Queue { jobs: queue, postponed: Mutex::default() })
 }
 
 /// Drops the writer, and with it the database, before it answers the stop request.
@@ -102,8 +110,7 @@ impl Writer {
     fn run(mut self, jobs: &Receiver<Job>) {
         while let Ok(job) = jobs.recv() {
             let stop = self.gather(job, jobs);
-            let is_due = stop.is_some() || !self.waiting.is_empty();
-            if is_due && let Err(error) = self.commit() {
+            if let Err(error) = self.commit() {
                 self.fail(error);
                 return release(self, stop);
             }
@@ -116,23 +123,16 @@ impl Writer {
     /// Takes the queued jobs. Returns the stop request if there is one.
     fn gather(&mut self, first: Job, jobs: &Receiver<Job>) -> Option<oneshot::Sender<()>> {
         let mut next = Some(first);
-        while let Some(job) = next {
-            match job {
-                Job::Stop(done) => return Some(done),
-                Job::Write(changes, when) => self.take(changes, when),
+        while let Some((changes, then)) = next {
+            self.bytes += changes.iter().map(Change::bytes).sum::<usize>();
+            self.changes.extend(changes);
+            match then {
+                Then::Stop(done) => return Some(done),
+                Then::Call(done) => self.waiting.push(done),
             }
             next = if self.bytes < COMMIT_BYTES_MAX { jobs.try_recv().ok() } else { None };
         }
         None
-    }
-
-    fn take(&mut self, changes: Vec<Change>, when: When) {
-        self.bytes += changes.iter().map(Change::bytes).sum::<usize>();
-        self.changes.extend(changes);
-        match when {
-            When::Now(done) => self.waiting.push(done),
-            When::Later => {}
-        }
     }
 
     fn commit(&mut self) -> Result<(), DiskError> {
