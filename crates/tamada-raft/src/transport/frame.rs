@@ -97,6 +97,8 @@ pub struct FrameReader<R> {
     source: R,
     decryptor: Decryptor,
     buffer: BytesMut,
+    /// The buffer is larger than an idle connection needs.
+    has_grown: bool,
     /// The message that is being reassembled.
     partial: Option<(Message, BytesMut)>,
 }
@@ -111,7 +113,7 @@ pub enum Received {
 
 impl<R: AsyncRead + Unpin> FrameReader<R> {
     pub fn new(source: R, decryptor: Decryptor) -> Self {
-        Self { source, decryptor, buffer: BytesMut::new(), partial: None }
+        Self { source, decryptor, buffer: BytesMut::new(), has_grown: false, partial: None }
     }
 
     /// Reads the next frame. The error says why the connection ended. Cancel-safe.
@@ -136,13 +138,15 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     /// this point.
     fn reserve_buffer(&mut self) {
         if self.partial.is_some() {
+            self.has_grown = true;
             return self.buffer.reserve(2 * RECORD_MAX);
         }
-        if self.buffer.is_empty() {
+        if self.buffer.is_empty() && std::mem::take(&mut self.has_grown) {
             self.buffer = BytesMut::new();
         }
         let length = self.buffer.first_chunk().map_or(0, |length| u32::from_be_bytes(*length) as usize);
         let wanted = IDLE_BUFFER_BYTES.max(LENGTH_BYTES + length);
+        self.has_grown |= wanted > IDLE_BUFFER_BYTES;
         self.buffer.reserve(wanted - self.buffer.len());
     }
 

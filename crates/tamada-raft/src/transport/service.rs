@@ -74,8 +74,12 @@ impl Service {
         let id = message.id;
         match message.frame_type {
             FrameType::Call => {
-                let response = self.handler.call(&self.peer, message.kind, message.body);
+                let mut response = self.handler.call(&self.peer, message.kind, message.body);
                 if id & NO_REPLY != 0 {
+                    // A heartbeat is handled at once, and needs no task.
+                    if (&mut response).now_or_never().is_some() {
+                        return Ok(());
+                    }
                     return self.begin(id, |_, _| response.map(|_| Ok(())));
                 }
                 self.begin(id, |outbox, _| reply(outbox, id, response))
