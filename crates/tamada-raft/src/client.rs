@@ -187,6 +187,15 @@ impl Client {
         self.write(Command::Txn(txn), timeout).await
     }
 
+    /// Asks for a renewal that shares the next log entry and may be lost. Returns false, and sends nothing, unless this
+    /// process has a node that follows a leader, and on which the lease has `if_left`.
+    pub fn defer_renewal(&self, lease: LeaseId, if_left: Duration) -> bool {
+        match &self.0 {
+            Backend::Local(node, _) => node.is_running() && node.defer_renewal(lease, if_left),
+            Backend::Remote(_) => false,
+        }
+    }
+
     /// Discards the history before this revision.
     pub async fn compact(&self, before: Revision, timeout: Duration) -> Submitted {
         self.write(Command::Compact(before), timeout).await

@@ -49,7 +49,7 @@ pub use heartbeat::{Heartbeat, PreVote, Quorum};
 pub(crate) use idle::REPLY_PAUSE;
 pub use log::LogStore;
 pub(crate) use log_size_limit::limit_log_size;
-pub(crate) use propose::{ProposeError, Proposer};
+pub(crate) use propose::{DEFERRAL, ProposeError, Proposer, Urgency};
 pub use state_machine::StateMachine;
 
 openraft::declare_raft_types!(

@@ -3,7 +3,9 @@
 //! A client need not know the leader: `routing` takes the request there. A write is never sent twice. If its response
 //! is lost, the result is `Failure::Indeterminate`.
 
+mod deferred_renewal;
 mod event_log;
+mod forwarded_read;
 mod join;
 mod lease_expiry;
 mod lone_node;
@@ -31,7 +33,7 @@ use tokio::time::{sleep, timeout};
 use crate::check_timer::next_check;
 use crate::client::{Consistency, LocalStatus, ReadReply, StoreError, Watch, WatchEnd};
 use crate::clock;
-use crate::consensus::{Proposer, Raft, StateMachine, Ticker};
+use crate::consensus::{LogStore, Proposer, Raft, StateMachine, Ticker, Urgency};
 use crate::disk::Disk;
 use crate::keyspace::validate_txn;
 use crate::peers::Peers;
@@ -56,6 +58,7 @@ pub(crate) struct Node {
     raft: Raft,
     proposer: Proposer,
     ticker: Ticker,
+    log: LogStore,
     machine: StateMachine,
     disk: Disk,
     peers: Arc<Peers>,
@@ -155,7 +158,12 @@ impl Node {
             (Request::Status, Hop::First | Hop::Relayed) => Ok(Reply::Status(self.status().await)),
             (request, Hop::First) => self.via_any(request, deadline, sent).await,
             (request, Hop::Relayed) => self.via_leader(request, deadline, sent).await,
-            (request, Hop::Last) => match self.leader() {
+            (Request::Read { ranges, consistency: Consistency::Linearizable }, Hop::Last(Some(follower)))
+                if self.is_confirmed_by(follower) =>
+            {
+                Ok(self.read(ranges))
+            }
+            (request, Hop::Last(_)) => match self.leader() {
                 Leader::Me => self.while_leader(request, sent).await,
                 Leader::Other { .. } | Leader::Unknown => Err(Failure::NotLeader),
             },
@@ -206,7 +214,8 @@ impl Node {
 
     async fn as_leader(&self, request: &Request, sent: &Sent) -> Result<Reply, Failure> {
         match request {
-            Request::Submit(command) => self.propose(command.clone(), sent).await,
+            Request::Submit(command) => self.propose(Urgency::Now, command.clone(), sent).await,
+            Request::Defer(command) => self.propose(Urgency::Deferred, command.clone(), sent).await,
             Request::Read { ranges, consistency: Consistency::Linearizable } => self.read_linearizable(ranges).await,
             Request::Read { ranges, consistency: Consistency::AtLeast(revision) } => {
                 self.read_local(ranges, *revision).await
@@ -227,7 +236,7 @@ impl Node {
         }
     }
 
-    async fn propose(&self, command: Command, sent: &Sent) -> Result<Reply, Failure> {
+    async fn propose(&self, urgency: Urgency, command: Command, sent: &Sent) -> Result<Reply, Failure> {
         if let Command::Txn(txn) = &command
             && let Err(refusal) = validate_txn(txn)
         {
@@ -235,7 +244,7 @@ impl Node {
             return Ok(Reply::Outcome(Outcome { revision: self.machine.revision(), result: Err(refusal) }));
         }
         sent.set(true);
-        match self.proposer.propose(command).await {
+        match self.proposer.propose_with(urgency, command).await {
             Ok(outcome) => Ok(Reply::Outcome(outcome)),
             // The outcome is indeterminate, because openraft returns this error both for an entry that was never
             // appended and for one that was truncated later. A truncated entry can still be committed:

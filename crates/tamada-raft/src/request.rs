@@ -6,6 +6,7 @@ mod message;
 
 use std::time::Duration;
 
+use openraft::Vote;
 use prost::Message;
 
 use crate::client::{Changes, Consistency, MemberChange, ReadReply, StoreError, StoreStatus, WatchEnd};
@@ -15,6 +16,8 @@ use crate::{Command, LeaseId, LeaseView, Outcome, Range, Revision};
 #[derive(Clone, PartialEq, Debug)]
 pub enum Request {
     Submit(Command),
+    /// Like `Submit`, but it waits a moment for another command, to share its log entry.
+    Defer(Command),
     Read {
         ranges: Vec<Range>,
         consistency: Consistency,
@@ -57,7 +60,14 @@ pub enum Hop {
     /// The recipient forwards it to the leader, but not through another node.
     Relayed,
     /// The recipient executes it, or answers that it is not the leader.
-    Last,
+    Last(Option<Follower>),
+}
+
+/// The node that forwards a read, and the vote that it had after the read began.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Follower {
+    pub node: u64,
+    pub vote: Vote<u64>,
 }
 
 #[derive(Clone, PartialEq, Debug)]
@@ -71,7 +81,7 @@ impl Request {
     /// Whether the request changes state, and so may still take effect after the caller has timed out.
     pub fn is_write(&self) -> bool {
         match self {
-            Self::Submit(_) | Self::Change(_) | Self::Join { .. } => true,
+            Self::Submit(_) | Self::Defer(_) | Self::Change(_) | Self::Join { .. } => true,
             Self::Read { .. } | Self::Lease(_) | Self::Leases | Self::Status => false,
         }
     }

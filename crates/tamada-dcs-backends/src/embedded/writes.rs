@@ -70,7 +70,7 @@ impl KeyOps for Embedded {
 impl MemberOps for Embedded {
     async fn touch(
         &self,
-        _: &Member,
+        record: &Member,
         value: &str,
         unchanged: Option<Published>,
         expected: Option<&Item>,
@@ -81,8 +81,9 @@ impl MemberOps for Embedded {
             Err(error) => return WriteResult::Failed(error.into_error()),
         };
         let is_fresh = self.lease.state().is_fresh(lease, self.local.times().member_renewal_interval(), mono());
-        let is_current = |published: &Published| is_fresh && published.session == Some(lease.to_string());
-        if let Some(published) = unchanged.filter(is_current) {
+        if let Some(published) = unchanged.filter(|published| published.session == Some(lease.to_string()))
+            && (is_fresh || self.defer_renewal(record, lease))
+        {
             return WriteResult::Done(published);
         }
         let (value, expected) = (value.into(), expected.map_or(0, |item| revision(&item.version)));
@@ -103,6 +104,14 @@ impl MemberOps for Embedded {
 }
 
 impl Embedded {
+    /// A streaming standby's lease only keeps it listed. If this renewal is lost, the next HA cycle still has 4/5 of
+    /// `retry_timeout` for an ordinary one, because `loop_wait` + 2 × `retry_timeout` is at most the ttl.
+    fn defer_renewal(&self, record: &Member, lease: u64) -> bool {
+        let times = self.local.times();
+        let if_left = times.lock_ttl.saturating_sub(times.retry_timeout * 6 / 5);
+        record.is_streaming() && !self.local.is_leading() && self.client.defer_renewal(lease.cast_signed(), if_left)
+    }
+
     async fn delete_keys(&self, keys: Keys, deadline: Deadline) -> WriteResult {
         match self.submit(txn([], [delete(keys)], []), deadline).await {
             Ok(response) => done(&response),

@@ -165,8 +165,10 @@ pub fn requests() -> Vec<(Rpc, Vec<u8>)> {
     let (vote, last) = (Vote::new_committed(2, 1), Some(position(2)));
     let append = AppendEntriesRequest { vote, prev_log_id: last, entries: entries(), leader_commit: last };
     let (meta, content) = snapshot();
-    let envelope = |request| RequestEnvelope { request, timeout: Duration::from_secs(1), hop: Hop::Relayed }.to_bytes();
+    let hop = Hop::Last(Some(tamada_raft::request::Follower { node: 2, vote }));
+    let envelope = |request| RequestEnvelope { request, timeout: Duration::from_secs(1), hop }.to_bytes();
     let others = [
+        (Rpc::Request, envelope(Request::Defer(commands().remove(0)))),
         (Rpc::Watch, codec::encode_range(&Range { at: Some(2), ..Range::of(Keys::prefix(b"/a/")) })),
         (Rpc::Append, append_to_bytes(2, Quorum::Lost, &append)),
         (Rpc::Snapshot, snapshot_to_bytes(2, &vote, &Snapshot { meta, snapshot: Box::new(content.into()) })),

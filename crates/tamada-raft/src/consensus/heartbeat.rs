@@ -136,6 +136,8 @@ pub(crate) trait TickerNetwork {
 /// What a leader keeps from one heartbeat to the next.
 struct Heartbeats {
     routes: HeartbeatRoutes,
+    /// Replaces the next interval.
+    postponed_by: Option<Duration>,
     /// Marked as seen at each heartbeat through openraft.
     metrics: watch::Receiver<RaftMetrics<u64, NodeAddr>>,
 }
@@ -285,9 +287,10 @@ impl Ticker {
     /// Ticks until openraft stops.
     pub(crate) async fn run(self, network: impl TickerNetwork) {
         let mut last = clock::boottime();
-        let mut heartbeats = Heartbeats { routes: HeartbeatRoutes::default(), metrics: self.raft.metrics() };
+        let mut heartbeats =
+            Heartbeats { routes: HeartbeatRoutes::default(), postponed_by: None, metrics: self.raft.metrics() };
         while heartbeats.metrics.borrow().running_state.is_ok() {
-            let pause = self.until_next_tick();
+            let pause = heartbeats.postponed_by.take().unwrap_or_else(|| self.until_next_tick());
             let is_due = tokio::select! {
                 biased;
                 () = self.leader_message.notified() => false,
@@ -352,10 +355,16 @@ impl Ticker {
         }
     }
 
-    async fn heartbeat(&self, Heartbeats { routes, metrics }: &mut Heartbeats, network: &impl TickerNetwork) {
+    async fn heartbeat(
+        &self,
+        Heartbeats { routes, postponed_by, metrics }: &mut Heartbeats,
+        network: &impl TickerNetwork,
+    ) {
         let openraft_runs = metrics.has_changed().unwrap_or(false);
-        let activity = Activity::of(&metrics.borrow(), openraft_runs, !self.disk.busy_for().is_zero());
+        let activity =
+            Activity::of(&metrics.borrow(), openraft_runs, !self.disk.busy_for().is_zero(), self.log.committed_at());
         match routes.next(clock::boottime(), activity) {
+            Route::Later(pause) => *postponed_by = Some(pause),
             Route::Direct => {
                 let metrics = metrics.borrow();
                 for (node, addr) in metrics.membership_config.nodes().filter(|(node, _)| **node != self.me) {

@@ -2,7 +2,7 @@
 //!
 //! A direct heartbeat has no reply, and so costs much less CPU time. One through openraft is still needed now and then:
 //! its replies confirm the leader's term and quorum, and it shows that openraft itself runs. A commit shows
-//! the same, and postpones it.
+//! the same, and is announced to every node, so it counts as such a heartbeat.
 
 use std::time::Duration;
 
@@ -22,6 +22,8 @@ const QUORUM_ACK_AGE_MAX: Duration = Duration::from_millis(500);
 pub(super) enum Route {
     Direct,
     ThroughOpenraft,
+    /// A commit was the last heartbeat, and the next is due after this time.
+    Later(Duration),
 }
 
 /// What the leader knows when a heartbeat is due.
@@ -32,26 +34,29 @@ pub(super) struct Activity {
     pub is_writing: bool,
     pub all_caught_up: bool,
     pub quorum_ack_age: Option<Duration>,
-    pub applied: Option<u64>,
+    pub committed_at: Duration,
 }
 
 #[derive(Default)]
 pub(super) struct HeartbeatRoutes {
     /// A time and not a count, so that a leader that was suspended asks for replies at once.
     direct_until: Duration,
-    /// The time of the last heartbeat, and the index that was applied then.
-    last: Option<(Duration, Option<u64>)>,
 }
 
 impl Activity {
-    pub(super) fn of(metrics: &RaftMetrics<u64, NodeAddr>, openraft_runs: bool, is_writing: bool) -> Self {
+    pub(super) fn of(
+        metrics: &RaftMetrics<u64, NodeAddr>,
+        openraft_runs: bool,
+        is_writing: bool,
+        committed_at: Duration,
+    ) -> Self {
         let mut confirmed = metrics.replication.iter().flat_map(|nodes| nodes.values());
         Self {
             openraft_runs,
             is_writing,
             all_caught_up: confirmed.all(|last| last.index() == metrics.last_log_index),
             quorum_ack_age: metrics.millis_since_quorum_ack.map(Duration::from_millis),
-            applied: metrics.last_applied.index(),
+            committed_at,
         }
     }
 
@@ -63,17 +68,13 @@ impl Activity {
 
 impl HeartbeatRoutes {
     pub(super) fn next(&mut self, now: Duration, activity: Activity) -> Route {
-        if let Some((before, applied)) = self.last.replace((now, activity.applied))
-            && applied < activity.applied
-        {
-            self.direct_until = before + REPLY_PAUSE + TIMER_SLACK;
-        }
-        if now < self.direct_until && activity.is_idle() {
-            Route::Direct
-        } else {
+        self.direct_until = self.direct_until.max(activity.committed_at + REPLY_PAUSE + TIMER_SLACK);
+        if now >= self.direct_until || !activity.is_idle() {
             self.direct_until = now + REPLY_PAUSE + TIMER_SLACK;
-            Route::ThroughOpenraft
+            return Route::ThroughOpenraft;
         }
+        let early_by = (activity.committed_at + HEARTBEAT_INTERVAL).saturating_sub(now);
+        if early_by.is_zero() { Route::Direct } else { Route::Later(early_by) }
     }
 }
 
@@ -86,12 +87,14 @@ mod tests {
         is_writing: false,
         all_caught_up: true,
         quorum_ack_age: Some(Duration::ZERO),
-        applied: None,
+        committed_at: Duration::ZERO,
     };
+
+    const START: Duration = Duration::from_secs(60);
 
     fn direct_of_eight(activity: Activity) -> Vec<u32> {
         let mut routes = HeartbeatRoutes::default();
-        (0..8).filter(|beat| routes.next(HEARTBEAT_INTERVAL * *beat, activity) == Route::Direct).collect()
+        (0..8).filter(|beat| routes.next(START + HEARTBEAT_INTERVAL * *beat, activity) == Route::Direct).collect()
     }
 
     #[test]
@@ -102,16 +105,18 @@ mod tests {
     #[test]
     fn a_commit_stands_for_a_heartbeat_through_openraft() {
         let mut routes = HeartbeatRoutes::default();
-        let activity = |beat| Activity { applied: (beat >= 3).then_some(7), ..IDLE };
-        let through = |beat: &u32| routes.next(HEARTBEAT_INTERVAL * *beat, activity(*beat)) == Route::ThroughOpenraft;
-        assert_eq!((0..8).filter(through).collect::<Vec<_>>(), [0, 6]);
+        let (activity, millis) = (Activity { committed_at: START, ..IDLE }, Duration::from_millis);
+        assert_eq!(
+            [40, 150, 300, 450, 600].map(|after| routes.next(START + millis(after), activity)),
+            [Route::Later(millis(110)), Route::Direct, Route::Direct, Route::Direct, Route::ThroughOpenraft]
+        );
     }
 
     #[test]
     fn a_leader_that_was_suspended_asks_for_replies() {
         let mut routes = HeartbeatRoutes::default();
-        routes.next(Duration::ZERO, IDLE);
-        assert_eq!(routes.next(Duration::from_millis(1500), IDLE), Route::ThroughOpenraft);
+        routes.next(START, IDLE);
+        assert_eq!(routes.next(START + Duration::from_millis(1500), IDLE), Route::ThroughOpenraft);
     }
 
     #[test]
@@ -124,6 +129,8 @@ mod tests {
             Activity { quorum_ack_age: Some(QUORUM_ACK_AGE_MAX), ..IDLE },
         ] {
             assert!(direct_of_eight(activity).is_empty());
+            let has_committed = Activity { committed_at: START, ..activity };
+            assert_eq!(HeartbeatRoutes::default().next(START, has_committed), Route::ThroughOpenraft);
         }
     }
 }

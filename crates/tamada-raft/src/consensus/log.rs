@@ -15,6 +15,7 @@ use std::collections::VecDeque;
 use std::fmt::Debug;
 use std::ops::{Bound, RangeBounds};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::storage::{LogFlushed, RaftLogStorage};
@@ -49,6 +50,8 @@ pub struct LogStore {
 struct Log {
     vote: Option<Vote<u64>>,
     committed: Option<LogId<u64>>,
+    /// When `committed` last advanced.
+    committed_at: Duration,
     purged: Option<LogId<u64>>,
     last: Option<LogId<u64>>,
     /// The newest entries, up to `last`.
@@ -115,8 +118,17 @@ impl LogStore {
         Ok(on_disk.into_iter().map(|(_, record)| record).chain(cached).collect())
     }
 
-    pub(super) fn last(&self) -> Option<LogId<u64>> {
+    pub(crate) fn last(&self) -> Option<LogId<u64>> {
         self.locked().last
+    }
+
+    /// Unlike openraft's metrics, this has a vote before any other node learns of it.
+    pub(crate) fn vote(&self) -> Option<Vote<u64>> {
+        self.locked().vote
+    }
+
+    pub(super) fn committed_at(&self) -> Duration {
+        self.locked().committed_at
     }
 
     /// Returns when an entry was appended. Supports one waiter.
@@ -269,7 +281,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId<u64>>) -> Result<(), StorageError> {
-        self.locked().committed = committed;
+        let mut log = self.locked();
+        (log.committed, log.committed_at) = (committed, clock::boottime());
+        drop(log);
         if let Some(committed) = committed {
             self.disk.write_later(vec![Change::Set(Item::Committed, entry::position_to_bytes(&committed))]);
         }

@@ -3,9 +3,15 @@
 //! openraft handles one entry at a time: it writes it, waits for fsync, and replicates it. With an fsync of half a
 //! second that allows two entries per second, and leases would expire while their renewals are queued. Commands that
 //! arrive while an entry is in flight therefore go into the next entry together.
+//!
+//! An entry costs every voter an fsync, so a command that is not urgent waits for one that is.
+
+use std::collections::VecDeque;
+use std::time::Duration;
 
 use openraft::error::{ClientWriteError, Fatal, RaftError};
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, timeout_at};
 
 use super::{Batch, NodeAddr, Raft};
 use crate::codec;
@@ -18,6 +24,15 @@ const QUEUE: usize = 256;
 const BATCH_COMMANDS_MAX: usize = 128;
 const BATCH_BYTES_MAX: usize = 512 * 1024;
 
+/// How long a command that is not urgent waits. With a `ttl` of 3 s, a leader renews its lock within this time.
+pub(crate) const DEFERRAL: Duration = Duration::from_millis(600);
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Urgency {
+    Now,
+    Deferred,
+}
+
 pub(crate) type ProposeError = RaftError<u64, ClientWriteError<u64, NodeAddr>>;
 
 /// Proposes commands. Clones share one queue.
@@ -26,6 +41,7 @@ pub(crate) struct Proposer(mpsc::Sender<Proposal>);
 
 struct Proposal {
     command: Command,
+    urgency: Urgency,
     done: oneshot::Sender<Result<Outcome, ProposeError>>,
 }
 
@@ -41,46 +57,55 @@ impl Proposer {
     /// node. The errors are those of `Raft::client_write`. A command whose caller gives up while it is queued is never
     /// proposed.
     pub(crate) async fn propose(&self, command: Command) -> Result<Outcome, ProposeError> {
+        self.propose_with(Urgency::Now, command).await
+    }
+
+    pub(crate) async fn propose_with(&self, urgency: Urgency, command: Command) -> Result<Outcome, ProposeError> {
         let stopped = || RaftError::Fatal(Fatal::Stopped);
         let (done, answer) = oneshot::channel();
-        self.0.send(Proposal { command, done }).await.map_err(|_| stopped())?;
+        self.0.send(Proposal { command, urgency, done }).await.map_err(|_| stopped())?;
         answer.await.unwrap_or_else(|_| Err(stopped()))
     }
 }
 
 async fn run(raft: Raft, mut waiting: mpsc::Receiver<Proposal>) {
-    let mut next = None;
+    let mut received = VecDeque::new();
     loop {
-        let Some(first) = (match next.take() {
-            Some(proposal) => Some(proposal),
-            None => waiting.recv().await,
-        }) else {
-            return;
-        };
-        let (batch, left) = next_batch(first, &mut waiting);
-        next = left;
+        if received.is_empty() {
+            let Some(first) = waiting.recv().await else { return };
+            received.push_back(first);
+        }
+        let latest = Instant::now() + DEFERRAL;
+        while received.len() < BATCH_COMMANDS_MAX
+            && received.iter().all(|proposal| proposal.urgency == Urgency::Deferred)
+            && let Ok(Some(next)) = timeout_at(latest, waiting.recv()).await
+        {
+            received.push_back(next);
+        }
+        let batch = next_batch(&mut received, &mut waiting);
         if !batch.is_empty() {
             propose_in_term(&raft, batch).await;
         }
     }
 }
 
-/// Returns the proposals that fit one entry, and the first one that did not fit.
-fn next_batch(first: Proposal, waiting: &mut mpsc::Receiver<Proposal>) -> (Vec<Proposal>, Option<Proposal>) {
+/// Takes the proposals that fit one entry.
+fn next_batch(received: &mut VecDeque<Proposal>, waiting: &mut mpsc::Receiver<Proposal>) -> Vec<Proposal> {
     let mut batch: Vec<Proposal> = Vec::new();
     let mut bytes = 0;
-    let mut next = Some(first);
-    while let Some(proposal) = next {
+    while batch.len() < BATCH_COMMANDS_MAX
+        && let Some(proposal) = received.pop_front().or_else(|| waiting.try_recv().ok())
+    {
         if !proposal.done.is_closed() {
             bytes += codec::encode_command(&proposal.command).len();
             if !batch.is_empty() && bytes > BATCH_BYTES_MAX {
-                return (batch, Some(proposal));
+                received.push_front(proposal);
+                break;
             }
             batch.push(proposal);
         }
-        next = if batch.len() < BATCH_COMMANDS_MAX { waiting.try_recv().ok() } else { None };
     }
-    (batch, None)
+    batch
 }
 
 /// An entry holds up the next one only within its term. openraft never answers for an entry that a snapshot has

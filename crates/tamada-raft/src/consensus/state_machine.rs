@@ -3,6 +3,7 @@
 //! The keyspace is in memory only, so applying an entry writes nothing. At startup it is rebuilt from the last snapshot
 //! and the entries after it.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -104,6 +105,12 @@ impl StateMachine {
     pub fn watch(&self, keys: Keys, from: Option<Revision>) -> Watch {
         let State { keyspace, watches, .. } = &mut *self.locked();
         watches.begin(keyspace, keys, from)
+    }
+
+    /// The last applied entry, and the sets of voters as of that entry.
+    pub(crate) fn last_with_voters(&self) -> (Option<LogId<u64>>, Vec<BTreeSet<u64>>) {
+        let state = self.locked();
+        (state.last, state.membership.membership().get_joint_config().clone())
     }
 
     pub(super) fn last(&self) -> Option<LogId<u64>> {

@@ -104,7 +104,7 @@ impl Node {
     }
 
     pub(super) fn is_member(&self) -> bool {
-        self.membership().get_node(&self.me).is_some()
+        self.raft.server_metrics().borrow().membership_config.membership().get_node(&self.me).is_some()
     }
 
     pub(super) fn introduction(&self) -> Introduction {

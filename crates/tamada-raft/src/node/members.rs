@@ -275,7 +275,7 @@ impl Node {
     }
 
     pub(super) fn voters(&self) -> BTreeSet<u64> {
-        self.membership().voter_ids().collect()
+        self.raft.server_metrics().borrow().membership_config.voter_ids().collect()
     }
 
     pub(super) fn member_at(&self, address: &str) -> Option<u64> {

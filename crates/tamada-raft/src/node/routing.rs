@@ -20,7 +20,7 @@ use super::{Node, RETRY_INTERVAL, Sent, unreachable};
 use crate::client::{Consistency, StoreError};
 use crate::clock;
 use crate::consensus::LEADER_OVERDUE;
-use crate::request::{Failure, Hop, Reply, Request, RequestEnvelope};
+use crate::request::{Failure, Follower, Hop, Reply, Request, RequestEnvelope};
 use crate::transport::CallError;
 
 /// How long a replaced leader may still answer a write that it has received.
@@ -86,7 +86,7 @@ impl Node {
         }
     }
 
-    fn is_in_doubt(&self, leader: &Leader) -> bool {
+    pub(super) fn is_in_doubt(&self, leader: &Leader) -> bool {
         match leader {
             Leader::Me => !self.has_quorum(),
             Leader::Other { address, .. } => {
@@ -171,16 +171,20 @@ impl Node {
         deadline: Duration,
         sent: &Sent,
     ) -> Result<Reply, Failure> {
-        if request.is_write() && self.is_in_doubt(leader) {
+        let is_in_doubt = self.is_in_doubt(leader);
+        if request.is_write() && is_in_doubt {
             return Err(Failure::NotLeader);
         }
+        // The clone of a voter's host has that voter's ID and an old vote, but gets no heartbeats.
+        let vote = self.log.vote().filter(|_| !request.is_write() && !is_in_doubt);
+        let hop = Hop::Last(vote.map(|vote| Follower { node: self.me, vote }));
         let to = match leader {
             Leader::Me => return self.while_leader(request, sent).await,
             Leader::Other { address, .. } => address,
             Leader::Unknown => return Err(Failure::NotLeader),
         };
         let lost = tokio::select! {
-            response = self.send(request, Hop::Last, to, deadline, sent) => match response {
+            response = self.send(request, hop, to, deadline, sent) => match response {
                 Ok(response) => return response,
                 Err(CallError::Refused(reason)) => return Err(Failure::Store(StoreError::Refused(reason))),
                 Err(CallError::NotSent(reason) | CallError::Lost(reason)) => reason,

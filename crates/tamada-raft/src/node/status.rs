@@ -81,7 +81,7 @@ impl Node {
         match self.leader() {
             _ if self.disk_problem().is_some() => false,
             Leader::Other { .. } => self.has_live_leader(),
-            Leader::Me | Leader::Unknown => self.majority_reachable(&self.membership().voter_ids().collect::<Vec<_>>()),
+            Leader::Me | Leader::Unknown => self.majority_reachable(&Vec::from_iter(self.voters())),
         }
     }
 
@@ -177,7 +177,8 @@ impl Node {
     pub(super) async fn status(&self) -> StoreStatus {
         let mut status = self.own_status();
         if let Leader::Other { address, .. } = self.leader() {
-            let envelope = RequestEnvelope { request: Request::Status, timeout: LEADER_STATUS_TIMEOUT, hop: Hop::Last };
+            let envelope =
+                RequestEnvelope { request: Request::Status, timeout: LEADER_STATUS_TIMEOUT, hop: Hop::Last(None) };
             let peer = self.peers.at(&address);
             let response = tokio::time::timeout(LEADER_STATUS_TIMEOUT, peer.run(&envelope)).await;
             if let Ok(Ok(Ok(Reply::Status(from_leader)))) = response {

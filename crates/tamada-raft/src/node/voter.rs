@@ -217,7 +217,7 @@ async fn begin(config: VoterConfig) -> Result<(Arc<Node>, impl Future<Output = (
         raft.await.map_err(|error| StartError::Storage(format!("could not start the embedded store: {error}")))?;
     let proposer = Proposer::start(raft.clone());
     let ticker = Ticker::new(raft.clone(), stored.node, disk.clone(), log.clone(), quorum);
-    tokio::spawn(consensus::limit_log_size(raft.clone(), log, machine.clone()));
+    tokio::spawn(consensus::limit_log_size(raft.clone(), log.clone(), machine.clone()));
     let node_slot = Arc::new(OnceLock::new());
     let listening = listener.serve(Arc::new(RpcHandler(node_slot.clone(), identity)));
     let node = Arc::new(Node {
@@ -226,6 +226,7 @@ async fn begin(config: VoterConfig) -> Result<(Arc<Node>, impl Future<Output = (
         raft,
         proposer,
         ticker,
+        log,
         machine,
         disk,
         peers,

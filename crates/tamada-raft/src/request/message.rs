@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use crate::client::{self, Consistency, MemberChange, MemberStatus, ReadReply, StoreError, StoreStatus, WatchEnd};
 use crate::codec::{self, CodecError};
+use crate::consensus::entry::{vote_from_bytes, vote_to_bytes};
 use crate::keyspace::OPS_MAX;
 
 use super::{Failure, Hop, Reply, Request};
@@ -16,6 +17,19 @@ pub(super) struct RequestEnvelope {
     hop: i32,
     #[prost(oneof = "RequestKind", tags = "3, 4, 5, 6, 7, 8, 9")]
     kind: Option<RequestKind>,
+    /// Releases up to 0.3.0 ignore this and the next field, which only save work.
+    #[prost(bool, tag = "10")]
+    is_deferred: bool,
+    #[prost(message, optional, tag = "11")]
+    follower: Option<Follower>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct Follower {
+    #[prost(fixed64, tag = "1")]
+    node: u64,
+    #[prost(bytes = "vec", tag = "2")]
+    vote: Vec<u8>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, PartialOrd, Ord, Hash, prost::Enumeration)]
@@ -219,7 +233,7 @@ struct Changes {
 impl From<&super::RequestEnvelope> for RequestEnvelope {
     fn from(envelope: &super::RequestEnvelope) -> Self {
         let kind = match &envelope.request {
-            Request::Submit(command) => RequestKind::Submit(codec::encode_command(command)),
+            Request::Submit(command) | Request::Defer(command) => RequestKind::Submit(codec::encode_command(command)),
             Request::Read { ranges, consistency } => RequestKind::Read(Read {
                 ranges: ranges.iter().map(codec::encode_range).collect(),
                 at_least: match consistency {
@@ -234,12 +248,14 @@ impl From<&super::RequestEnvelope> for RequestEnvelope {
             Request::Join { node, address } => RequestKind::Join(Join { node: *node, address: address.clone() }),
         };
         let timeout_ms = u64::try_from(envelope.timeout.as_millis()).unwrap_or(u64::MAX);
-        let hop = match envelope.hop {
-            Hop::First => HopNumber::First,
-            Hop::Relayed => HopNumber::Relayed,
-            Hop::Last => HopNumber::Last,
+        let (hop, follower) = match envelope.hop {
+            Hop::First => (HopNumber::First, None),
+            Hop::Relayed => (HopNumber::Relayed, None),
+            Hop::Last(follower) => (HopNumber::Last, follower),
         };
-        Self { timeout_ms, hop: hop.into(), kind: Some(kind) }
+        let follower = follower.map(|from| Follower { node: from.node, vote: vote_to_bytes(&from.vote).into() });
+        let is_deferred = matches!(envelope.request, Request::Defer(_));
+        Self { timeout_ms, hop: hop.into(), kind: Some(kind), is_deferred, follower }
     }
 }
 
@@ -247,12 +263,15 @@ impl TryFrom<RequestEnvelope> for super::RequestEnvelope {
     type Error = CodecError;
 
     fn try_from(envelope: RequestEnvelope) -> Result<Self, CodecError> {
+        let follower =
+            |from: &Follower| vote_from_bytes(&from.vote).map(|vote| super::Follower { node: from.node, vote });
         let hop = match envelope.hop() {
             HopNumber::First => Hop::First,
             HopNumber::Relayed => Hop::Relayed,
-            HopNumber::Last => Hop::Last,
+            HopNumber::Last => Hop::Last(envelope.follower.as_ref().map(follower).transpose()?),
         };
         let request = match envelope.kind.ok_or_else(unknown)? {
+            RequestKind::Submit(command) if envelope.is_deferred => Request::Defer(codec::decode_command(&command)?),
             RequestKind::Submit(command) => Request::Submit(codec::decode_command(&command)?),
             RequestKind::Read(read) if read.ranges.len() > OPS_MAX => {
                 return Err(CodecError::Invalid(format!("a read of {} ranges; at most {OPS_MAX}", read.ranges.len())));

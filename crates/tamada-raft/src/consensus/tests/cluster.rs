@@ -127,7 +127,7 @@ pub struct Node {
     pub disk: Disk,
     pub machine: StateMachine,
     pub faults: Arc<Faults>,
-    proposer: Proposer,
+    pub proposer: Proposer,
     pub ticker: Ticker,
     ticker_task: JoinHandle<()>,
 }

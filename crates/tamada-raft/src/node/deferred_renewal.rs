@@ -1,0 +1,35 @@
+//! Renews a lease with the next log entry, and without a reply.
+//!
+//! Such a renewal can be lost. The next one then finds too little time left, and its caller must renew as usual. No
+//! holder may rely on it to extend a right, such as the leader lock.
+
+use std::time::Duration;
+
+use super::LocalNode;
+use super::status::Leader;
+use crate::consensus::DEFERRAL;
+use crate::peers::Rpc;
+use crate::request::{Hop, Request, RequestEnvelope};
+use crate::{Command, LeaseId, Op, Txn};
+
+/// The wait for the next entry must be a small part of the lease.
+const LEFT_MIN: Duration = DEFERRAL.saturating_mul(3);
+
+impl LocalNode {
+    pub fn defer_renewal(&self, lease: LeaseId, if_left: Duration) -> bool {
+        let (node, leader) = (self.node.clone(), self.node.leader());
+        let has_time = node.machine.lease(lease).is_some_and(|lease| lease.left >= if_left.max(LEFT_MIN));
+        if !has_time || node.is_excluded() || node.is_in_doubt(&leader) {
+            return false;
+        }
+        let request = Request::Defer(Command::Txn(Txn { then: vec![Op::KeepAlive(lease)], ..Txn::default() }));
+        let envelope = RequestEnvelope { request, timeout: LEFT_MIN, hop: Hop::Last(None) };
+        self.runtime.spawn(async move {
+            match leader {
+                Leader::Other { address, .. } => node.peers.at(&address).notify(Rpc::Request, envelope.to_bytes()),
+                Leader::Me | Leader::Unknown => drop(Box::pin(node.run(envelope)).await),
+            }
+        });
+        true
+    }
+}
