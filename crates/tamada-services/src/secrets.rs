@@ -166,11 +166,10 @@ impl Keeper {
         join_all(checks).await.into_iter().collect::<Result<(), _>>().map(|()| Some(next))
     }
 
-    /// A secret that is stored with another key is left alone: this member's key may be the wrong one.
     async fn update_dcs(&self, view: &View, next_stage: Option<&Entry>) -> Result<(), Pending> {
         let (mut sealed, mut has_changed) = (Sealed::of(&view.cluster), false);
         for (name, entry) in view.secrets().entries().chain(next_stage.map(|entry| (Name::RestApi, entry))) {
-            if !sealed.has_other_key(name, view.keys()) {
+            if sealed.agent_may_store(name, view.keys()) {
                 has_changed |= sealed.add(name, entry, view.keys())?;
             }
         }

@@ -97,6 +97,12 @@ impl Sealed {
         self.key_id(name).is_some_and(|id| Some(id) != keys.id(name).as_deref())
     }
 
+    /// Whether an agent may store this secret. One that has another key is left alone, because the agent's key may be
+    /// the wrong one. No command stores the roles' names, so they follow the key of the superuser's password.
+    pub fn agent_may_store(&self, name: Name, keys: &Keys) -> bool {
+        !self.has_other_key(name, keys) || (name == Name::Roles && self.entry(Name::Superuser, keys).is_some())
+    }
+
     /// The secrets that these keys decrypt.
     pub fn open(&self, keys: &Keys) -> Secrets {
         Secrets(Name::ALL.into_iter().filter_map(|name| Some((name, self.entry(name, keys)?))).collect())

@@ -124,3 +124,16 @@ fn a_session_token_survives_a_copy_without_it_and_ends_with_its_key() {
     assert_eq!(in_force(&[&temporary, &Entry::new(Name::S3, 2, "lasting", "secret")]), ["lasting", ""]);
     assert_eq!(in_force(&[&temporary, &Entry::new(Name::S3, 2, "", "")]), ["", ""]);
 }
+
+#[test]
+fn the_names_of_the_roles_follow_the_key_of_the_superusers_password() {
+    let (old, new, mut sealed) = (keys(KEY), keys(&KEY.replace('a', "c")), Sealed::default());
+    let mut store = |name, keys| {
+        sealed.add(name, &entry(name, 1, "su").1, keys).unwrap();
+        [&old, &new].map(|keys| sealed.agent_may_store(Name::Roles, keys))
+    };
+    assert_eq!(store(Name::Roles, &old), [true, false]);
+    assert_eq!(store(Name::Superuser, &old), [true, false]);
+    assert_eq!(store(Name::Superuser, &new), [true, true]);
+    assert_eq!(store(Name::Roles, &new), [false, true]);
+}
