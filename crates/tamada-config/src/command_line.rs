@@ -19,6 +19,7 @@ Usage: tamada run [CONFIG]        run the agent that manages PostgreSQL on this 
        tamada free-space [CONFIG] remove old WAL from this member's full disk
        tamada demo                run a cluster to try out on this machine
        tamada --validate-config [-i] [-p] [CONFIG]
+       tamada router --validate-config [CONFIG]
        tamada --generate-sample-config [FILE]
        tamada --generate-config [--dsn DSN] [FILE]
        tamada --version

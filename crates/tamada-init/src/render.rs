@@ -187,7 +187,7 @@ pub fn bootstrap(cluster: &Cluster, group: Option<Group>) -> String {
     };
     let consumers = match cluster.options.is_synchronous {
         true => {
-            "    # From PostgreSQL 17, logical replication waits for the standbys too.\n    manage_synchronized_standby_slots: true\n"
+            "    # From PostgreSQL 17.7 and 18.1, logical replication waits for the standbys too.\n    manage_synchronized_standby_slots: true\n"
         }
         false => "",
     };
