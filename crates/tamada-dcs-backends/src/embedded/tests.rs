@@ -246,3 +246,13 @@ async fn the_watch_starts_over_when_the_revision_goes_back() {
     ));
     deadline().limit(changed.changed()).await.expect("the new leader is noticed").expect("it runs");
 }
+
+#[test]
+fn only_frequent_renewals_are_deferred_and_a_lost_one_can_be_repeated() {
+    for (times, expected) in [([3.0, 3.0, 1.0], Some(1800)), ([4.0, 3.0, 0.5], Some(3400)), ([30.0, 29.0, 10.0], None)]
+    {
+        let [ttl, lock_ttl, retry_timeout] = times.map(Duration::from_secs_f64);
+        let left = super::writes::left_for_deferral(tamada_model::DcsTimeouts { ttl, lock_ttl, retry_timeout });
+        assert_eq!(left, expected.map(Duration::from_millis));
+    }
+}

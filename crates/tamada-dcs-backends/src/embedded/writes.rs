@@ -1,11 +1,13 @@
 //! Reads from the embedded store, and writes of all keys except the leader lock.
 
+use std::time::Duration;
+
 use tamada_dcs::kv::{Item, KeyOps, MemberOps, Precondition, after_lost_reply};
 use tamada_dcs::local_state::{NAMESPACE_SEARCH_LIMIT, Published};
 use tamada_dcs::{DcsError, WriteResult};
 use tamada_dcs_lock::lease::touch_txn;
 use tamada_dcs_lock::txn::{revision, version};
-use tamada_model::Member;
+use tamada_model::{DcsTimeouts, Member};
 use tamada_net::clock::{Deadline, mono};
 use tamada_raft::{KeyValue, Keys, Part, Range};
 
@@ -103,13 +105,20 @@ impl MemberOps for Embedded {
     }
 }
 
+/// How much of a lease must be left to defer its renewal, or `None` if renewals are too rare to share log entries.
+///
+/// If the renewal is lost, the next HA cycle still has 4/5 of `retry_timeout` for an ordinary one, because `loop_wait` is
+/// at most `ttl` − 2 × `retry_timeout`.
+pub(super) fn left_for_deferral(times: DcsTimeouts) -> Option<Duration> {
+    let is_frequent = times.member_renewal_interval() < Duration::from_secs(1);
+    is_frequent.then(|| times.ttl.saturating_sub(times.retry_timeout * 6 / 5))
+}
+
 impl Embedded {
-    /// A streaming standby's lease only keeps it listed. If this renewal is lost, the next HA cycle still has 4/5 of
-    /// `retry_timeout` for an ordinary one, because `loop_wait` + 2 × `retry_timeout` is at most the ttl.
+    /// A streaming standby's lease only keeps it listed.
     fn defer_renewal(&self, record: &Member, lease: u64) -> bool {
-        let times = self.local.times();
-        let if_left = times.lock_ttl.saturating_sub(times.retry_timeout * 6 / 5);
-        record.is_streaming() && !self.local.is_leading() && self.client.defer_renewal(lease.cast_signed(), if_left)
+        let left = left_for_deferral(self.local.times()).filter(|_| record.is_streaming() && !self.local.is_leading());
+        left.is_some_and(|left| self.client.defer_renewal(lease.cast_signed(), left))
     }
 
     async fn delete_keys(&self, keys: Keys, deadline: Deadline) -> WriteResult {

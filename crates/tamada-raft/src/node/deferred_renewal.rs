@@ -17,6 +17,8 @@ const LEFT_MIN: Duration = DEFERRAL.saturating_mul(3);
 
 impl LocalNode {
     pub fn defer_renewal(&self, lease: LeaseId, if_left: Duration) -> bool {
+        // A look at a peer may dial it, and a connection must not depend on the caller's runtime.
+        let _store = self.runtime.enter();
         let (node, leader) = (self.node.clone(), self.node.leader());
         let has_time = node.machine.lease(lease).is_some_and(|lease| lease.left >= if_left.max(LEFT_MIN));
         if !has_time || node.is_excluded() || node.is_in_doubt(&leader) {

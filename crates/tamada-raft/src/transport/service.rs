@@ -1,6 +1,7 @@
 //! The listener's end of a connection, which serves its requests concurrently.
 
 use std::collections::BTreeMap;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -77,7 +78,7 @@ impl Service {
                 let mut response = self.handler.call(&self.peer, message.kind, message.body);
                 if id & NO_REPLY != 0 {
                     // A heartbeat is handled at once, and needs no task.
-                    if (&mut response).now_or_never().is_some() {
+                    if AssertUnwindSafe(&mut response).catch_unwind().now_or_never().is_some() {
                         return Ok(());
                     }
                     return self.begin(id, |_, _| response.map(|_| Ok(())));

@@ -220,3 +220,15 @@ async fn deferred_renewals_are_committed_also_without_another_write() {
         assert!(!client.defer_renewal(9, Duration::ZERO), "there is no such lease");
     }
 }
+
+/// The leader has not noticed its loss yet, and the follower sends its vote along.
+#[tokio::test]
+async fn the_leader_and_one_of_five_confirm_no_read() {
+    let mut voters = Voters::new(5).await;
+    voters.until_members(0, &[0, 1, 2, 3, 4], &[]).await;
+    done(&voters.client(0), put("a", "1")).await;
+    let leader = voters.leader(0).await;
+    (2..5).for_each(|offset| voters.stop((leader + offset) % 5));
+    let follower = voters.client((leader + 1) % 5);
+    assert!(follower.read(vec![], Consistency::Linearizable, Duration::from_millis(500)).await.is_err());
+}
