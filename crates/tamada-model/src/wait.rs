@@ -102,7 +102,7 @@ waits! {
         Limit::Setting(10), "it is terminated, and the method has failed";
     PostBootstrap: "the bootstrap", "`post_bootstrap`", "I/O or CPU time, also in PostgreSQL", 30, Limit::Setting(10),
         "it is terminated, and the bootstrap has failed";
-    Upgrade: "the upgrade", "`pg_upgrade`, or a program that checks it or gathers statistics",
+    Upgrade: "the upgrade", "`pg_upgrade`, or a program that checks it",
         "I/O or CPU time, also in PostgreSQL", 30, Limit::Setting(1), "it is killed, and the step has failed";
     KeptWal: "archiving of kept WAL", "`archive_command`", WORK, 10, Limit::Setting(1),
         "the command is terminated, and tried again";

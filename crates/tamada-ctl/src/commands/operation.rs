@@ -28,7 +28,7 @@ pub const PHASE_TIMEOUT: Duration = Duration::from_secs(300);
 pub const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// A step without figures is first mentioned when its phase has lasted this long, and then at the longer interval.
 const FIRST_MENTION: Duration = Duration::from_secs(10);
-const MENTION_INTERVAL: Duration = Duration::from_secs(30);
+const MENTION_INTERVAL: Duration = Duration::from_secs(20);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The route that changes the operation's key, and responds with its new value.
@@ -304,8 +304,8 @@ mod tests {
         for (second, document, expected) in [
             (5, &work, None),
             (10, &work, Some("the upgrade is in progress, 10 s into this phase")),
-            (35, &work, None),
-            (40, &json!({"step": "of an older agent"}), Some("of an older agent")),
+            (25, &work, None),
+            (30, &json!({"step": "of an older agent"}), Some("of an older agent")),
             (45, &stall, Some("warning: no progress")),
             (50, &stall, None),
             (55, &work, Some("the upgrade is in progress, 55 s into this phase")),

@@ -1,7 +1,9 @@
 //! Gathers the planner's statistics relation by relation, so that one failure holds up no other.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use tamada_model::PgMajor;
@@ -14,6 +16,7 @@ use crate::PgError;
 use crate::configure::files;
 
 const SESSIONS: usize = 2;
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 const ROUGH: &str = " -c default_statistics_target=10 -c vacuum_cost_delay=0";
 const COUNT: &str = "pg_stat_get_analyze_count(oid) + pg_stat_get_autoanalyze_count(oid)";
 /// A lock was not granted, or the statement has timed out.
@@ -39,6 +42,17 @@ struct Failure<'r> {
     relation: &'r Relation,
     error: PgError,
     analyses: u64,
+}
+
+async fn log_progress(begun: &AtomicUsize, total: usize) -> Infallible {
+    let mut logged = 0;
+    loop {
+        tokio::time::sleep(PROGRESS_INTERVAL).await;
+        let number = begun.load(Ordering::Relaxed).min(total);
+        if std::mem::replace(&mut logged, number) != number {
+            tracing::info!("progress of the statistics: analyzing relation {number} of {total}");
+        }
+    }
 }
 
 impl Step<'_> {
@@ -118,7 +132,10 @@ impl Step<'_> {
             for _ in 0..sessions {
                 workers.push(self.analyze_next(&relations, &next, options));
             }
-            failures.extend(join_all(workers).await.into_iter().flatten());
+            tokio::select! {
+                ended = join_all(workers) => failures.extend(ended.into_iter().flatten()),
+                never = log_progress(&next, relations.len()) => match never {},
+            }
         }
         failures
     }
