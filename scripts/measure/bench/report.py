@@ -42,7 +42,7 @@ def _verdict(row: Row, ours: list[float], others: list[float], expected: int) ->
     if row.target is None or not ours:
         return ""
     limit = row.target.limit
-    if len(ours) < expected or (limit is None and len(others) < expected):
+    if len(ours) < expected or ((limit is None or others) and len(others) < expected):
         return "incomplete"
     if limit is not None and row.target.or_share and others:
         limit = max(limit, row.target.or_share * row.summarize(others))
