@@ -14,6 +14,7 @@ use tamada_net::clock::{Deadline, mono};
 use tamada_net::error_chain::chain;
 use tamada_process::{child, shell_words};
 
+use super::backlog::Preparation;
 use super::{JobHandle, JobProgress, Outcome};
 use crate::callbacks::Callback;
 use crate::inspect::{control, waldump};
@@ -38,7 +39,7 @@ impl Postgres {
     /// once when the server exits, for example because it is fenced.
     pub async fn prepare_stop(&self, checkpoint_timeout: Option<Duration>, work: impl Future<Output = ()>) {
         let Some(postmaster) = self.postmaster() else { return };
-        self.checkpoint_before_stop(checkpoint_timeout, &postmaster).await;
+        self.checkpoint_before_stop(Preparation::Thorough, checkpoint_timeout, &postmaster).await;
         tokio::select! {
             biased;
             () = postmaster.exited() => {}
@@ -62,7 +63,10 @@ impl Postgres {
         };
         let role = self.role();
         if stop.checkpoint == CheckpointFirst::Yes && self.state() == State::Running {
-            self.checkpoint_before_stop(stop.timeout, &postmaster).await;
+            // Only a planned stop is announced.
+            let preparation =
+                if handle.stop_notice.is_zero() { Preparation::OneCheckpoint } else { Preparation::Thorough };
+            self.checkpoint_before_stop(preparation, stop.timeout, &postmaster).await;
         }
         if callback == RunCallback::Yes {
             self.enter_state(State::Stopping, handle);
@@ -95,8 +99,13 @@ impl Postgres {
     }
 
     /// Leaves the shutdown less to write. A failure does not prevent the stop.
-    async fn checkpoint_before_stop(&self, timeout: Option<Duration>, postmaster: &Postmaster) {
-        let checkpoint = self.work_off_backlog();
+    async fn checkpoint_before_stop(
+        &self,
+        preparation: Preparation,
+        timeout: Option<Duration>,
+        postmaster: &Postmaster,
+    ) {
+        let checkpoint = self.work_off_backlog(preparation);
         let limited = async {
             match timeout {
                 Some(timeout) => {

@@ -292,7 +292,7 @@ async fn the_checkpoint_is_repeated_after_writes_and_a_paused_standby_is_not_awa
     .await;
     node.sql("UPDATE t SET n = 0 WHERE n < 1000").await;
     preparation.await;
-    assert!(checkpoints() >= before + 2 && replay_checks() < 10, "{}", node.log());
+    assert!((2..=4).contains(&(checkpoints() - before)) && (2..10).contains(&replay_checks()), "{}", node.log());
 }
 
 /// The agent's exit is imitated by dropping its runtime.
