@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use openraft::error::{ClientWriteError, Fatal, RaftError};
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, timeout_at};
 
 use super::{Batch, NodeAddr, Raft};
+use crate::clock::Deadline;
 use crate::codec;
 use crate::{Command, Outcome};
 
@@ -75,10 +75,10 @@ async fn run(raft: Raft, mut waiting: mpsc::Receiver<Proposal>) {
             let Some(first) = waiting.recv().await else { return };
             received.push_back(first);
         }
-        let latest = Instant::now() + DEFERRAL;
+        let latest = Deadline::after(DEFERRAL);
         while received.len() < BATCH_COMMANDS_MAX
             && received.iter().all(|proposal| proposal.urgency == Urgency::Deferred)
-            && let Ok(Some(next)) = timeout_at(latest, waiting.recv()).await
+            && let Some(Some(next)) = latest.limit(waiting.recv()).await
         {
             received.push_back(next);
         }
