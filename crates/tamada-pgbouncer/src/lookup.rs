@@ -42,11 +42,14 @@ fn primary(report: &Report) -> Option<Wall> {
 /// Starts over after each promotion, restore or upgrade, because the data may then be older than the registrations.
 pub(crate) async fn run(shared: &Shared) {
     let inputs = &shared.inputs;
+    let mut last_server = None;
     loop {
         let (server, passwords) = (primary(&inputs.reports.borrow()), wanted(&inputs.configuration.borrow()));
+        let is_new = std::mem::replace(&mut last_server, server) != server;
+        let may_be_older = inputs.reports.borrow().cluster.as_ref().is_some_and(|it| it.has_active_operation());
         let maintained = async {
             if let (Some(_), Some(passwords)) = (server, &passwords) {
-                maintain(shared, passwords).await;
+                maintain(shared, passwords, is_new && !may_be_older).await;
             }
             shared.lookups.send_replace(Lookups::default());
             pending::<Infallible>().await
@@ -61,10 +64,10 @@ pub(crate) async fn run(shared: &Shared) {
 }
 
 /// Returns when there is no pooler, and nothing is left of one.
-async fn maintain(shared: &Shared, passwords: &BTreeMap<String, Secret>) {
+async fn maintain(shared: &Shared, passwords: &BTreeMap<String, Secret>, is_routine: bool) {
     shared.lookups.send_modify(|lookups| lookups.with_role.extend(passwords.keys().cloned()));
-    // The search for leftovers must not compete with the first commits after a promotion.
-    if shared.lookups.borrow().with_role.is_empty() {
+    // A round that is unlikely to find work must not compete with the first commits after a promotion.
+    if is_routine || shared.lookups.borrow().with_role.is_empty() {
         sleep(INTERVAL).await;
     }
     let mut access = PoolerAccess::new(shared.inputs.postgres.clone());

@@ -46,6 +46,7 @@ mod passwords;
 mod pgbackrest;
 mod pgpass;
 mod pooler;
+mod postponed_checks;
 mod probe;
 mod process;
 mod programs;

@@ -19,6 +19,7 @@ use tamada_model::{
     Control, Discarded, Lineage, PendingRestart, PgMajor, PgVersion, Role, Slot, State, StoppedRecovery, SyncNames,
     SystemId, Timeline, TimelineFingerprint, WalReceiver,
 };
+use tamada_net::clock::Deadline;
 
 use crate::callbacks::Callback;
 use crate::configure::converge::Schedule;
@@ -210,6 +211,8 @@ pub(crate) struct Lifecycle {
     /// The agent found a custom bootstrap unfinished, and has not started a server since. The recovery settings of the
     /// running one must stay in place.
     pub adopted_unfinished_bootstrap: bool,
+    /// Set when this member takes part in a change of the leader.
+    pub checks_postponed_until: Option<Deadline>,
 }
 
 impl Default for Lifecycle {
@@ -220,6 +223,7 @@ impl Default for Lifecycle {
             pending_callback: None,
             callback_called: false,
             adopted_unfinished_bootstrap: false,
+            checks_postponed_until: None,
         }
     }
 }

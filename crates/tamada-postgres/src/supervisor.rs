@@ -272,12 +272,15 @@ impl Postgres {
     /// Sets the role of a server that keeps running, and applies that role's parameters, `pg_hba` and `pg_ident`.
     pub fn switch_role(&self, role: Role) {
         let before = self.0.lifecycle.with(|lifecycle| std::mem::replace(&mut lifecycle.role, role));
+        if role == Role::Demoted {
+            self.postpone_checks();
+        }
         let is_different = before == Role::Promoted || role_class(before) != role_class(role);
         let config = self.config();
         let has_no_role_settings =
             config.role_parameters.is_empty() && config.role_pg_hba.is_empty() && config.role_pg_ident.is_empty();
         if is_different && !has_no_role_settings && self.postmaster().is_some() {
-            self.converge_in_background();
+            self.converge_in_background(None);
         }
     }
 

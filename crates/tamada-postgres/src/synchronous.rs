@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use tamada_model::{Cluster, Live, MemberName, PendingNames, SyncNames};
+use tamada_model::{Cluster, Live, MemberName, PendingNames, Role, SyncNames};
 use tamada_net::clock::{Deadline, mono};
 use tamada_process::watched::ProcessHandle;
 
@@ -44,6 +44,10 @@ impl Postgres {
     /// value.
     pub async fn set_sync_names(&self, names: SyncNames) -> Result<(), PgError> {
         let _in_progress = InProgress::begin(&self.0.sync_names_writers);
+        // A replica gets the parameter only just before its promotion.
+        if self.role() == Role::Replica {
+            self.postpone_checks();
+        }
         let text = names.text(self.major());
         // A diverged standby would confirm commits that it does not have.
         let may_admit_diverged =

@@ -75,6 +75,9 @@ impl Service for Surveyor {
 
     fn has_news(&mut self, input: &Input) -> bool {
         let is_requested = self.requested.borrow_and_update().has_changed();
+        if !is_requested && self.postgres.checks_postponed_for().is_some() {
+            return false;
+        }
         let Some(started) = settled_server(&input.report) else { return is_requested };
         let now = (Some(started), cluster_libraries(input).unwrap_or_else(|| self.seen.1.clone()));
         std::mem::replace(&mut self.seen, now) != self.seen || is_requested
@@ -116,7 +119,10 @@ impl Service for Surveyor {
     }
 
     async fn woken(&self) {
-        if self.requested.clone().changed().await.is_err() {
+        let mut requested = self.requested.clone();
+        if let Some(delay) = self.postgres.checks_postponed_for() {
+            Deadline::after(delay).limit(requested.changed()).await;
+        } else if requested.changed().await.is_err() {
             std::future::pending().await
         }
     }

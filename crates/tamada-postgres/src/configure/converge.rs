@@ -128,7 +128,7 @@ impl Postgres {
             return;
         }
         if self.0.conf.with(|conf| conf.schedule.starts_round((files, pid, role_class(role)))) {
-            self.converge_in_background();
+            self.converge_in_background(self.checks_postponed_for());
         }
     }
 
@@ -141,23 +141,36 @@ impl Postgres {
         }
     }
 
-    pub(crate) fn converge_in_background(&self) {
+    /// With `verify_after`, the files are still written at once, and another round verifies them.
+    pub(crate) fn converge_in_background(&self, verify_after: Option<Duration>) {
         let round = self.0.conf.with(|conf| InProgress::begin(&conf.schedule.rounds_running));
         let postgres = self.clone();
         tokio::spawn(async move {
-            postgres.converge(None).await;
+            let Some(delay) = verify_after else { return postgres.converge(None).await };
+            postgres.converge_files(None).await;
             drop(round);
+            tokio::time::sleep(delay).await;
+            if !postgres.0.conf.with(|conf| conf.schedule.has_findings) {
+                postgres.converge_soon();
+            }
         });
     }
 
     /// One round. `changing_sync_names` ends with the write, so that the verification does not hold up the HA cycle.
     pub(crate) async fn converge(&self, changing_sync_names: Option<InProgress>) {
+        if self.converge_files(changing_sync_names).await {
+            self.verify().await;
+        }
+    }
+
+    /// Returns `false` if the files must be left alone.
+    async fn converge_files(&self, changing_sync_names: Option<InProgress>) -> bool {
         self.0.conf.with(|conf| {
             conf.schedule.due = Some(Deadline::after(FULL_CHECK));
             conf.schedule.has_findings = false;
         });
         if self.0.lifecycle.with(|lifecycle| lifecycle.adopted_unfinished_bootstrap) {
-            return;
+            return false;
         }
         // New values are checked before the lock is taken: a change of the synchronous standbys must not wait for that.
         drop(self.valid_parameters(&self.config(), self.role()).await);
@@ -167,7 +180,7 @@ impl Postgres {
         }
         drop(changing_sync_names);
         self.converge_pgbackrest().await;
-        self.verify().await;
+        true
     }
 
     async fn converge_pgbackrest(&self) {

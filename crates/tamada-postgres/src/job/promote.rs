@@ -35,6 +35,7 @@ impl Postgres {
             tracing::info!("PostgreSQL promote cancelled.");
             return Ok(JobEnd::Cancelled);
         }
+        self.postpone_checks();
         self.stop_advancing();
         self.leave_repository().await;
         if let Err(error) = self.restore_histories().await {

@@ -138,3 +138,12 @@ async fn an_unchanged_configuration_causes_no_reload() {
     node.set_parameters(serde_json::json!({})).await;
     assert_eq!(node.sql("SELECT pg_conf_load_time()").await, loaded);
 }
+
+#[tokio::test]
+async fn a_verification_that_a_promotion_postpones_still_happens() {
+    let primary = Node::primary("a").await;
+    let standby = Node::standby_of(&primary, "b").await;
+    assert_eq!(standby.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    standby.sql("ALTER SYSTEM SET max_files_per_process = 777").await;
+    standby.until("a restart is pending", |facts| facts.pending_restart.contains_key("max_files_per_process")).await;
+}
