@@ -34,7 +34,6 @@ def leader(env: Environment) -> Iterator[Sample]:
     for member in members:
         _wait_for_routes(member.host.log_file("agent"))
     time.sleep(SETTLE_SECONDS)
-    with_three = []
     for _ in range(env.settings.runs):
         with ThreadPoolExecutor() as pool:
             # The leader queries its server and renews its lease with two voters. Its router checks every member.
@@ -42,11 +41,16 @@ def leader(env: Environment) -> Iterator[Sample]:
             loops = [pool.submit(_bare_loop, cluster, peers, syncs=syncs) for peers, syncs in steps]
             [(cpu, _)] = idle_usage(primary.agent_pids())
         agent, own_router, check = (loop.result() for loop in loops)
-        with_three.append(cpu)
         floors = {"agent_floor": agent, "floor": agent + own_router + len(members) * check, "router_floor": check}
         yield Sample("idle-routers", System.TAMADA, {"cpu_ms_per_s": cpu, **floors})
     hosts = [env.network.add_host(f"app{number}") for number in range(FURTHER_ROUTERS)]
     on_dcs = [cluster.client_file("router.yml", {})] * len(hosts)
+
+    def periods() -> list[float]:
+        return [idle_usage(primary.agent_pids(), seconds=FURTHER_SECONDS)[0][0] for _ in range(env.settings.runs)]
+
+    # The earlier periods are longer, so their median includes work that is rarer than these periods see.
+    with_three = median(periods())
     for case, files in (("idle-further-client", _client_files(cluster, hosts)), ("idle-further-dcs", on_dcs)):
         for host, file in zip(hosts, files, strict=True):
             host.spawn(case, as_user(env.settings.user, [str(env.settings.tamada), "router", file]))
@@ -54,9 +58,8 @@ def leader(env: Environment) -> Iterator[Sample]:
             time.sleep(1 / len(hosts))
         for host in hosts:
             _wait_for_routes(host.log_file(case))
-        for _ in range(env.settings.runs):
-            [(cpu, _)] = idle_usage(primary.agent_pids(), seconds=FURTHER_SECONDS)
-            yield Sample(case, System.TAMADA, {"cpu_ms_per_s": (cpu - median(with_three)) / len(hosts)})
+        for cpu in periods():
+            yield Sample(case, System.TAMADA, {"cpu_ms_per_s": (cpu - with_three) / len(hosts)})
         for host in hosts:
             host.kill_processes()
 

@@ -87,9 +87,9 @@ class LeaderChanges:
             else:
                 self.switch_over()
             writer.wait_for_commits()
-            last, first = writer.commits_around(writer.server_since)
+            last, first = writer.change_of_server()
             recovered = wait_for("the throughput is back", partial(load.recovered_at, first))
-            return writer, {"gap_s": writer.longest_gap(began), "recovery_s": recovered - last}
+            return writer, {"gap_s": max(first - last, writer.longest_gap(began)), "recovery_s": recovered - last}
 
     def pooled_switchovers(self) -> Iterator[Sample]:
         pooler, installed = InitPooler(self.cluster), self.cluster.env.settings.drivers
