@@ -42,21 +42,26 @@ fn primary(report: &Report) -> Option<Wall> {
 /// Starts over after each promotion, restore or upgrade, because the data may then be older than the registrations.
 pub(crate) async fn run(shared: &Shared) {
     let inputs = &shared.inputs;
-    let mut last_server = None;
+    let mut streamed: Option<Wall> = None;
     loop {
         let (server, passwords) = (primary(&inputs.reports.borrow()), wanted(&inputs.configuration.borrow()));
-        let is_new = std::mem::replace(&mut last_server, server) != server;
-        let may_be_older = inputs.reports.borrow().cluster.as_ref().is_some_and(|it| it.has_active_operation());
+        // A promoted standby has what the former leader provided.
+        let is_routine = streamed.take_if(|_| server.is_some()) == server;
+        let mut has_changed = |report: &Report| {
+            let live = report.postgres.as_ref().and_then(|facts| facts.probe.live());
+            streamed = live.filter(|live| live.is_streaming()).map(|live| live.postmaster_start_time).or(streamed);
+            primary(report) != server
+        };
         let maintained = async {
             if let (Some(_), Some(passwords)) = (server, &passwords) {
-                maintain(shared, passwords, is_new && !may_be_older).await;
+                maintain(shared, passwords, is_routine).await;
             }
             shared.lookups.send_replace(Lookups::default());
             pending::<Infallible>().await
         };
         tokio::select! {
             biased;
-            () = until(inputs.reports.clone(), |report| primary(report) != server) => {}
+            () = until(inputs.reports.clone(), |report| has_changed(report)) => {}
             () = until(inputs.configuration.clone(), |layers| wanted(layers) != passwords) => {}
             never = maintained => match never {},
         }
