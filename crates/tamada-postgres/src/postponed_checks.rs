@@ -7,7 +7,8 @@ use tamada_net::clock::Deadline;
 
 use crate::Postgres;
 
-const DELAY: Duration = Duration::from_secs(2);
+/// No longer than `tamadactl` allows a member to notice a pending restart.
+const DELAY: Duration = Duration::from_secs(1);
 
 impl Postgres {
     /// A running delay is not extended, so a promotion that keeps failing cannot hide the findings.

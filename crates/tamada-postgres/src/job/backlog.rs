@@ -53,7 +53,7 @@ impl Postgres {
         for _ in 0..MAX_REPETITIONS {
             rows(&mut client, END_AUTOVACUUM).await?;
             let left = rows(&mut client, SINCE_CHECKPOINT).await?.first().and_then(|row| row.number(0)).unwrap_or(0);
-            if left < FEW_PAGES || left > before / 4 * 3 || deadline.left() <= took / 4 {
+            if left < FEW_PAGES || left > before / 4 * 3 || deadline.left() <= took {
                 break;
             }
             (before, took) = (left, self.timed_checkpoint(&mut client).await?);

@@ -284,7 +284,7 @@ async fn the_checkpoint_is_repeated_after_writes_and_a_paused_standby_is_not_awa
     let replay_checks = || node.log().matches("pg_current_wal_lsn() - replay_lsn)").count();
     let before = checkpoints();
     let mut preparation = std::pin::pin!(node.postgres.prepare_stop(None, async {}));
-    // It stands still after its first checkpoint, until it is polled again.
+    // It is suspended after its first checkpoint, until it is polled again.
     std::future::poll_fn(|context| match replay_checks() {
         0 => preparation.as_mut().poll(context),
         _ => std::task::Poll::Ready(()),
