@@ -82,6 +82,10 @@ class Writer:
     def last_commit(self) -> float:
         return self._commits[-1]
 
+    def commits_around(self, moment: float) -> tuple[float, float]:
+        """The times of the last commit before `moment` and of the next one."""
+        return next((earlier, later) for earlier, later in pairwise(self._commits) if later >= moment)
+
     def change_of_server(self) -> tuple[float, float]:
         """The times of the last commit but one on the former server, and of the first on the present one.
 
