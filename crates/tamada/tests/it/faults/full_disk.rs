@@ -16,23 +16,27 @@ const DISK_BYTES: u64 = 64 << 20;
 const FULL: &str = "the disk of the embedded store is full";
 
 #[test]
-fn one_full_disk_does_not_block_the_other_voters() {
-    with_machines(|| {
-        let mut voters = with_small_disks("full1", 3);
-        let leader = voters.start_all();
-        let work = Workload::start(&voters, 21);
-        let follower = (leader + 1) % 3;
-        for index in [follower, leader] {
-            fill(&voters, index);
-            let filler = start_log_filler(&voters);
-            voters.wait_for_line(index, &[FULL]);
-            work.wait_for_writes(MIN_WRITES);
-            filler.abort();
-            make_room(&voters, index);
-            voters.wait_for_healthy();
-        }
-        eprintln!("{}", work.check(&voters));
-    });
+fn a_followers_full_disk_does_not_block_the_other_voters() {
+    with_machines(|| one_disk_fills("full1", |leader| (leader + 1) % 3));
+}
+
+#[test]
+fn the_leaders_full_disk_does_not_block_the_other_voters() {
+    with_machines(|| one_disk_fills("full2", |leader| leader));
+}
+
+fn one_disk_fills(name: &str, choose: fn(usize) -> usize) {
+    let mut voters = with_small_disks(name, 3);
+    let index = choose(voters.start_all());
+    let work = Workload::start(&voters, 21);
+    fill(&voters, index);
+    let filler = start_log_filler(&voters);
+    voters.wait_for_line(index, &[FULL]);
+    work.wait_for_writes(MIN_WRITES);
+    filler.abort();
+    make_room(&voters, index);
+    voters.wait_for_healthy();
+    eprintln!("{}", work.check(&voters));
 }
 
 #[test]
@@ -83,6 +87,8 @@ fn make_room(voters: &Voters, index: usize) {
 }
 
 /// Grows the Raft log until the task is aborted. A voter has free space inside its file, which must be used up first.
+///
+/// It works only once for a cluster: the log is limited, so a file that has held the largest log need never grow again.
 fn start_log_filler(voters: &Voters) -> tokio::task::JoinHandle<()> {
     voters.outside.start(fill_raft_log(voters.client(0)))
 }
