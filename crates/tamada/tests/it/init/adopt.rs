@@ -210,7 +210,8 @@ fn a_stop_during_the_checkpoint_leaves_the_server_and_its_tablespace_is_cloned_l
         let (old, checkpointer) = (hosts.cluster.postmaster(0), process(&hosts, "checkpointer"));
         hosts.succeeds(0, &format!("cat data/*.conf >before && kill -STOP {checkpointer}"));
         set_up_first(&mut hosts);
-        let waiting = "select count(*) from pg_stat_activity where query = 'CHECKPOINT'";
+        // The agent's session does not show its statements.
+        let waiting = "select count(*) from pg_stat_activity where wait_event = 'CheckpointStart'";
         wait("the agent waits for the checkpoint", || (sql(&hosts, 0, waiting) == "1").then_some(()));
         signal(hosts.cluster.members[0].agent_pid().unwrap(), Signal::TERM);
         hosts.succeeds(0, &format!("kill -CONT {checkpointer}"));
