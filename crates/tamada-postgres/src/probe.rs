@@ -116,6 +116,7 @@ impl Postgres {
             probe: answers,
             overdue,
             logged_in_at,
+            logins_fail: self.logins_fail(),
             state,
             role,
             pending_restart: pending_restart.into_iter().chain(outdated_binary).collect(),

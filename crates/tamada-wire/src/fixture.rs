@@ -71,6 +71,7 @@ fn facts(live: Live, role: Role) -> PostgresFacts {
         probe: Probe::Live(Box::new(live)),
         overdue: Vec::new(),
         logged_in_at: None,
+        logins_fail: false,
         state: State::Running,
         role,
         pending_restart: PendingRestart::new(),

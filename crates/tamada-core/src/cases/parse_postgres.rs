@@ -383,6 +383,7 @@ impl LocalPostgres {
             probe: self.answers(),
             overdue: self.overdue.clone(),
             logged_in_at: None,
+            logins_fail: self.overdue.iter().any(|check| matches!(check.awaited, tamada_model::Awaited::Login { .. })),
             state: self.state.unwrap_or(state),
             role,
             pending_restart: self.pending_restart.then(|| ("max_connections".into(), changed)).into_iter().collect(),

@@ -123,6 +123,11 @@ impl Client {
         }
     }
 
+    /// The rows of the last statement that returns any set.
+    pub async fn query_rows(&mut self, sql: &str) -> Result<Rows, ClientError> {
+        Ok(self.query(sql).await?.pop().unwrap_or_default())
+    }
+
     /// The first row of the first set; an empty row when there is none.
     pub async fn query_row(&mut self, sql: &str) -> Result<Row, ClientError> {
         let sets = self.query(sql).await?;

@@ -129,6 +129,12 @@ impl Postgres {
         }
     }
 
+    /// A broken library counts at once, because the agent logs in without it before the check has tried other databases.
+    pub(crate) fn logins_fail(&self) -> bool {
+        let has_broken_preload = self.0.data.with(|data| data.has_broken_preload);
+        self.logins().with(|logins| logins.fault.is_some() || has_broken_preload && logins.obstacle.is_none())
+    }
+
     pub(super) fn logins(&self) -> Guarded<Logins> {
         self.0.server.with(|server| server.logins.clone())
     }
@@ -310,7 +316,7 @@ impl Check {
     /// The rows of [`PRELOADS`], if the agent gets in without those libraries.
     async fn preloads(&self) -> Result<Vec<Row>, PgError> {
         let mut client = self.postgres.0.connector.connect_without_libraries(NAME, StatementTimeout::Short).await?;
-        Ok(client.query(PRELOADS).await?.into_iter().next().unwrap_or_default())
+        Ok(client.query_rows(PRELOADS).await?)
     }
 }
 

@@ -71,6 +71,7 @@ impl PgModel {
             data: self.data_dir(node, &answers),
             overdue: self.overdue(node),
             logged_in_at: None,
+            logins_fail: false,
             process: running(node).map_or(Process::Absent, |server| Process::Running {
                 pid: server.pid,
                 started: Self::wall_at(server.launched),

@@ -34,7 +34,9 @@ pub fn diagnose(reason: &Reason, view: &View<'_>) -> Option<Diagnosis> {
     if let Some(Text { cause, hint, lasted }) =
         stall::explain(reason, view).filter(|_| code.severity() != Severity::Fatal)
     {
-        return Some(Diagnosis { code: Code::Stalled, since: view.now - lasted, cause: Some(cause), hint });
+        let mut diagnosis = Diagnosis { code: Code::Stalled, since: view.now - lasted, cause: Some(cause), hint };
+        upgrade::add_way_out(&mut diagnosis, view);
+        return Some(diagnosis);
     }
     let tables = [
         leader::explain,

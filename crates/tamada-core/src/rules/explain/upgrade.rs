@@ -14,7 +14,10 @@ use super::{Text, race, resume, why};
 pub(super) fn add_way_out(diagnosis: &mut Diagnosis, view: &View<'_>) {
     let upgrade = view.cluster().and_then(|cluster| cluster.upgrade.as_ref()).map(|key| &key.value);
     let Some(upgrade) = upgrade.filter(|upgrade| upgrade.phase == UpgradePhase::Starting) else { return };
-    let fails = diagnosis.code == Code::StartFailed || matches!(view.postgres().probe, Probe::Failed { .. });
+    let fails = match diagnosis.code == Code::Stalled {
+        true => view.postgres().logins_fail,
+        false => diagnosis.code == Code::StartFailed || matches!(view.postgres().probe, Probe::Failed { .. }),
+    };
     if !fails || view.system_id() != upgrade.new_system_id {
         return;
     }

@@ -128,7 +128,8 @@ pub fn starting(view: &View<'_>, cluster: &Cluster, key: &Key) -> Option<Step> {
     let live = view.live().filter(|_| view.has_lock() && view.system_id() == key.value.new_system_id)?;
     let awaited = awaited_standbys(view, cluster);
     if live.is_primary() {
-        return awaited.is_empty().then(|| enter(view, key, UpgradePhase::Finishing));
+        let serves_clients = awaited.is_empty() && !view.postgres().logins_fail;
+        return serves_clients.then(|| enter(view, key, UpgradePhase::Finishing));
     }
     let has_begun = view.is_promoting() || view.state.leader.preparing_since.is_some();
     (!awaited.is_empty() && !has_begun && !has_lasted(view, CONNECT_TIMEOUT)).then(|| {
