@@ -1,7 +1,6 @@
 //! Planned stops of the leader's server, during which PgBouncer and the Citus coordinator pause their clients.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use tamada_citus::Citus;
 use tamada_model::{
@@ -9,10 +8,6 @@ use tamada_model::{
 };
 use tamada_postgres::{JobHandle, JobProgress, Postgres};
 use tokio::sync::watch;
-
-/// The time that routers get to learn of the stop. A server that shuts down refuses clients inside TLS, where a router
-/// cannot retry.
-const ROUTER_NOTICE: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PlannedStop {
@@ -46,7 +41,7 @@ pub fn classify(job: &Job, me: &MemberName, cluster: &Cluster, is_shutting_down:
 /// Makes the routers hold new connections from just before the job signals the server: after the checkpoint, and after
 /// PgBouncer is paused. The report must not wait for an HA cycle.
 pub fn announce(handle: &mut JobHandle, postgres: Postgres, reports: watch::Sender<Arc<Report>>) {
-    handle.stop_notice = ROUTER_NOTICE;
+    handle.is_planned_stop = true;
     let mut progress = handle.progress.subscribe();
     // Ends with the job, at the latest.
     tokio::spawn(async move {

@@ -26,8 +26,9 @@ const END_AUTOVACUUM: &str = "SELECT count(pg_catalog.pg_terminate_backend(pid))
 const FEW_PAGES: u64 = 16 << 10;
 const SHORT_REPLAY: u64 = 1 << 20;
 const MAX_REPETITIONS: usize = 3;
-/// Counts from the start of the first checkpoint. `POST /switchover` waits 20 s for the new leader.
-const LIMIT: Duration = Duration::from_secs(15);
+/// Counts from the start of the first checkpoint. `POST /switchover` waits 20 s for the new leader, which
+/// includes PgBouncer's pause, the shutdown and the promotion.
+const LIMIT: Duration = Duration::from_secs(10);
 const REPLAY_INTERVAL: Duration = Duration::from_millis(100);
 /// A standby that has not gained on the primary for this long is not awaited.
 const REPLAY_PAUSE: Duration = Duration::from_millis(500);
@@ -41,14 +42,19 @@ pub(super) enum Preparation {
 }
 
 impl Postgres {
-    pub(super) async fn work_off_backlog(&self, preparation: Preparation) -> Result<(), PgError> {
+    pub(super) async fn work_off_backlog(
+        &self,
+        preparation: Preparation,
+        timeout: Option<Duration>,
+    ) -> Result<(), PgError> {
+        let deadline = Deadline::after(timeout.unwrap_or(LIMIT).min(LIMIT));
         let mut client = self.0.connector.connect_locally("heartbeat", StatementTimeout::Unlimited).await?;
-        let deadline = Deadline::after(LIMIT);
         let mut took = self.timed_checkpoint(&mut client).await?;
         if preparation == Preparation::OneCheckpoint {
             return Ok(());
         }
-        await_replay(&mut client, deadline).await?;
+        // The pages that get dirty during this wait need time for another checkpoint, or the shutdown would write them.
+        await_replay(&mut client, Deadline::after(deadline.left().saturating_sub(took * 2 + REPLAY_PAUSE))).await?;
         let mut before = u64::MAX;
         for _ in 0..MAX_REPETITIONS {
             rows(&mut client, END_AUTOVACUUM).await?;
@@ -103,8 +109,8 @@ async fn await_replay(client: &mut Client, deadline: Deadline) -> Result<(), PgE
 }
 
 async fn rows(client: &mut Client, query: &str) -> Result<Vec<Row>, PgError> {
-    let results = Deadline::after(QUERY_TIMEOUT).limit(client.query(query)).await;
-    Ok(results.ok_or(PgError::TimedOut(QUERY_TIMEOUT))??.into_iter().next().unwrap_or_default())
+    let rows = Deadline::after(QUERY_TIMEOUT).limit(client.query_rows(query)).await;
+    Ok(rows.ok_or(PgError::TimedOut(QUERY_TIMEOUT))??)
 }
 
 #[cfg(test)]

@@ -24,8 +24,8 @@ pub enum JobProgress {
 pub struct JobHandle {
     pub progress: watch::Sender<JobProgress>,
     pub cancel: CancelToken,
-    /// How long a stop waits between reporting its state and signalling the server.
-    pub stop_notice: std::time::Duration,
+    /// A planned stop takes the time to prepare, and to give the routers notice.
+    pub is_planned_stop: bool,
     pub(crate) has_checkpointed: bool,
     pub(crate) has_run_before_stop: bool,
 }
@@ -36,7 +36,7 @@ impl JobHandle {
         Self {
             progress,
             cancel: CancelToken::default(),
-            stop_notice: Default::default(),
+            is_planned_stop: false,
             has_checkpointed: false,
             has_run_before_stop: false,
         }

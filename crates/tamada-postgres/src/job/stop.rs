@@ -6,6 +6,7 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use rustix::process::Signal;
 use tamada_model::{
     CheckpointFirst, ControlState, JobEnd, Mono, PgMajor, Role, ShutdownPosition, State, Stop, StopMode, Wait,
@@ -63,17 +64,15 @@ impl Postgres {
         };
         let role = self.role();
         if stop.checkpoint == CheckpointFirst::Yes && self.state() == State::Running {
-            // Only a planned stop is announced.
-            let preparation =
-                if handle.stop_notice.is_zero() { Preparation::OneCheckpoint } else { Preparation::Thorough };
+            let preparation = if handle.is_planned_stop { Preparation::Thorough } else { Preparation::OneCheckpoint };
             self.checkpoint_before_stop(preparation, stop.timeout, &postmaster).await;
         }
         if callback == RunCallback::Yes {
             self.enter_state(State::Stopping, handle);
         }
         self.before_stop(handle).await;
-        if !handle.stop_notice.is_zero() {
-            tokio::time::sleep(handle.stop_notice).await;
+        if handle.is_planned_stop {
+            tokio::time::sleep(ROUTER_NOTICE).await;
         }
         self.close_connections();
         self.expect_exit(postmaster.pid);
@@ -105,7 +104,7 @@ impl Postgres {
         timeout: Option<Duration>,
         postmaster: &Postmaster,
     ) {
-        let checkpoint = self.work_off_backlog(preparation);
+        let checkpoint = self.work_off_backlog(preparation, timeout);
         let limited = async {
             match timeout {
                 Some(timeout) => {
@@ -183,10 +182,9 @@ impl Postgres {
         handle: &JobHandle,
     ) -> bool {
         // Reading all processes would compete for the processors with the sessions that are exiting.
-        let exits = sessions.as_ref().map(Suspended::exits);
+        let exits = sessions.as_ref().map(|sessions| sessions.exits().shared());
         let watching = async {
-            if let Some(sessions) = sessions {
-                let exits = sessions.exits();
+            if let Some((sessions, exits)) = sessions.zip(exits.clone()) {
                 sessions.resume_when_signalled().await;
                 Deadline::after(SESSIONS_EXIT_TIME).limit(exits).await;
             }
@@ -199,7 +197,7 @@ impl Postgres {
             }
         };
         let exited = async {
-            if let Some(exits) = exits {
+            if let Some(exits) = exits.clone() {
                 Deadline::after(SESSIONS_EXIT_TIME).limit(exits).await;
             }
             match stop.mode {
@@ -270,6 +268,9 @@ pub(crate) fn poll_interval(since: Mono) -> Duration {
     (mono().since(since) / 16).clamp(Duration::from_millis(2), Duration::from_millis(20))
 }
 
+/// The time that routers get to learn of the stop. A server that shuts down refuses clients inside TLS, where a router
+/// cannot retry.
+const ROUTER_NOTICE: Duration = Duration::from_millis(50);
 /// How long an immediate shutdown may take before the postmaster and its children are killed. The backends of a frozen
 /// postmaster would keep writing forever. Crash recovery follows either way.
 const QUIT_TIMEOUT: Duration = Duration::from_secs(1);
