@@ -234,7 +234,7 @@ struct Database {
 async fn suspend_event_triggers(client: &mut Client, statements: &mut Vec<String>) -> Result<(), ClientError> {
     let sql = "SELECT quote_ident(evtname), CASE evtenabled WHEN 'A' THEN 'ALWAYS' ELSE 'REPLICA' END \
                FROM pg_event_trigger WHERE evtenabled IN ('A', 'R')";
-    for row in client.query(sql).await?.pop().unwrap_or_default() {
+    for row in client.query_rows(sql).await? {
         statements.insert(0, format!("ALTER EVENT TRIGGER {} DISABLE", row.text(0)));
         statements.push(format!("ALTER EVENT TRIGGER {} ENABLE {}", row.text(0), row.text(1)));
     }

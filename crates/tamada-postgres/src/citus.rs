@@ -100,7 +100,7 @@ impl CitusSession {
         // A query of its own, because Citus treats several statements in one as a transaction block.
         self.0.query(&format!("SET statement_timeout = {}", timeout.as_millis())).await?;
         self.0.timeout = Some(timeout + CLIENT_MARGIN);
-        Ok(self.0.query(sql).await?.pop().unwrap_or_default())
+        Ok(self.0.query_rows(sql).await?)
     }
 
     pub async fn nodes(&mut self) -> Result<Vec<Node>, PgError> {

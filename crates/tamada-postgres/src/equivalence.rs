@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use tamada_model::{Code, Equivalence, PgMajor};
 use tamada_net::clock::Deadline;
-use tamada_pg_client::{Client, Row};
+use tamada_pg_client::Client;
 
 use crate::connect::StatementTimeout;
 use crate::{PgError, Postgres};
@@ -193,9 +193,5 @@ impl PgError {
 }
 
 pub(crate) async fn locked_databases(client: &mut Client) -> Result<BTreeSet<String>, PgError> {
-    Ok(rows(client, LOCKED).await?.iter().map(|row| row.text(0)).collect())
-}
-
-async fn rows(client: &mut Client, sql: &str) -> Result<Vec<Row>, PgError> {
-    Ok(client.query(sql).await?.concat())
+    Ok(client.query_rows(LOCKED).await?.iter().map(|row| row.text(0)).collect())
 }

@@ -44,7 +44,9 @@ use crate::{Command, Outcome};
 
 pub(crate) use config::{ELECTION_TIME, raft as raft_config};
 pub(crate) use force_new_cluster::{NewCluster, force_new_cluster};
-pub(crate) use heartbeat::{DISK_TIMEOUT, LEADER_OVERDUE, LeaderQuorum, PRE_VOTE_TIMEOUT, Ticker, TickerNetwork};
+pub(crate) use heartbeat::{
+    DISK_TIMEOUT, LEADER_OVERDUE, LeaderQuorum, PRE_VOTE_TIMEOUT, Ticker, TickerNetwork, is_majority,
+};
 pub use heartbeat::{Heartbeat, PreVote, Quorum};
 pub(crate) use idle::REPLY_PAUSE;
 pub use log::LogStore;

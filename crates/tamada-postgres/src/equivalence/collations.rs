@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tamada_model::{Code, PgMajor};
 use tamada_pg_client::{Client, Row};
 
-use super::{UnmetNeed, rows};
+use super::UnmetNeed;
 use crate::PgError;
 
 /// What a locale that the host lacks causes, and a provider that the server was built without.
@@ -56,7 +56,7 @@ impl Database {
             let database = Self { name: row.text(3), locale, is_unversioned, other_version: None };
             Self { other_version: other_version(row, database.describe()), ..database }
         };
-        let mut databases: Vec<_> = rows(client, &sql).await?.iter().map(database).collect();
+        let mut databases: Vec<_> = client.query_rows(&sql).await?.iter().map(database).collect();
         databases.sort_by_key(|database| database.other_version.is_some());
         Ok(databases)
     }
@@ -116,7 +116,7 @@ impl Locales {
     pub async fn check(&mut self, client: &mut Client, database: &Database) -> Result<Vec<UnmetNeed>, PgError> {
         let affected = |row: &Row| format!("the collation {} in {}", row.text(3), database.describe());
         let mut unmet = Vec::new();
-        for row in rows(client, IN_USE).await? {
+        for row in client.query_rows(IN_USE).await? {
             // With a library that reports no version, such as musl, any use fails for that reason.
             let lacks_version = row.get(1).is_some() && row.get(2).is_none();
             match lacks_version || self.is_usable(client, &row).await? {
@@ -125,7 +125,7 @@ impl Locales {
             }
         }
         if database.is_unversioned {
-            let stand_in = rows(client, STAND_IN).await?.pop();
+            let stand_in = client.query_rows(STAND_IN).await?.pop();
             self.lacks_stand_in |= stand_in.is_none();
             unmet.extend(stand_in.and_then(|row| other_version(&row, affected(&row))));
         }
@@ -138,7 +138,8 @@ impl Locales {
         if let Some(known) = self.is_usable.get(&key) {
             return Ok(*known);
         }
-        let is_usable = match rows(client, &format!("SELECT upper('a' COLLATE {}) < 'b'", collation.text(3))).await {
+        let comparison = format!("SELECT upper('a' COLLATE {}) < 'b'", collation.text(3));
+        let is_usable = match client.query(&comparison).await.map_err(PgError::from) {
             Ok(_) => true,
             Err(error) if error.has_sqlstate(&UNUSABLE) => false,
             Err(error) => return Err(error),

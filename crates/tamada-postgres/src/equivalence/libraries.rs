@@ -6,7 +6,7 @@ use postgres_protocol::escape::escape_literal;
 use tamada_model::{Code, PgMajor};
 use tamada_pg_client::Client;
 
-use super::{Survey, UnmetNeed, rows};
+use super::{Survey, UnmetNeed};
 use crate::PgError;
 use crate::configure::libraries::{PARAMETERS, SEARCH_PATH, candidates, expand, names};
 
@@ -49,9 +49,9 @@ pub(super) struct Installed {
 impl Installed {
     /// Adds what the whole server needs to the survey.
     pub async fn read(client: &mut Client, cluster: &ClusterLibraries, survey: &mut Survey) -> Result<Self, PgError> {
-        let (server, settings) = (client.query_row(SERVER).await?, rows(client, SETTINGS).await?);
+        let (server, settings) = (client.query_row(SERVER).await?, client.query_rows(SETTINGS).await?);
         survey.preloads = names(&server.text(1)).map(str::to_owned).collect();
-        survey.plugins = rows(client, PLUGINS).await?.iter().map(|row| row.text(0)).collect();
+        survey.plugins = client.query_rows(PLUGINS).await?.iter().map(|row| row.text(0)).collect();
         let values =
             |name| Vec::from_iter(settings.iter().filter(|row| row.get(0) == Some(name)).map(|row| row.text(1)));
         let stems = |libraries: &BTreeSet<String>| BTreeSet::from_iter(libraries.iter().map(|it| stem(it).to_owned()));
@@ -60,7 +60,7 @@ impl Installed {
             libdir: server.text(0),
             search_path: values(SEARCH_PATH).join(":"),
             has_library: BTreeMap::new(),
-            extensions: rows(client, AVAILABLE).await?.iter().map(|row| (row.text(0), row.text(1))).collect(),
+            extensions: client.query_rows(AVAILABLE).await?.iter().map(|row| (row.text(0), row.text(1))).collect(),
             has_version: BTreeMap::new(),
             not_preloaded: &stems(&cluster.preloads) - &preloaded,
         };
@@ -92,7 +92,7 @@ impl Installed {
         let need =
             |code, name: &str, text| UnmetNeed { code, name: name.to_owned(), text, affected: affected.to_owned() };
         let (mut unmet, mut used) = (Vec::new(), BTreeSet::new());
-        for row in rows(client, FUNCTIONS).await? {
+        for row in client.query_rows(FUNCTIONS).await? {
             let library = row.text(0);
             // From version 18 a function's `$libdir/name` is looked for in the search path.
             let is_searched = |name: &&str| client.version.major() >= PgMajor::of(18) && !name.contains('/');
@@ -103,7 +103,7 @@ impl Installed {
                 unmet.push(missing(name, affected));
             }
         }
-        for row in rows(client, EXTENSIONS).await? {
+        for row in client.query_rows(EXTENSIONS).await? {
             let (name, version) = (row.text(0), row.text(1));
             if !self.extensions.contains_key(&name) {
                 unmet.push(need(Code::ExtensionMissing, &name, format!("lacks the extension {name}")));

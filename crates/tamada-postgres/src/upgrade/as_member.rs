@@ -14,7 +14,7 @@ use tamada_pg_client::{Host, Target};
 use tokio::net::TcpListener;
 
 use super::huge_pages::Pool;
-use super::inventory::{QUERY_TIMEOUT, rows};
+use super::inventory::QUERY_TIMEOUT;
 use super::needs::{Needs, Request};
 use super::pg_upgrade::QUIET;
 use super::programs::{PORT, listed, quote};
@@ -190,7 +190,7 @@ impl AsMember<'_> {
     /// Adds a warning about those that the new version lacks. `pg_upgrade` needs only their libraries.
     async fn outdated_extensions(&self, warnings: &mut Vec<String>) -> Result<Vec<String>, PgError> {
         let client = &mut connect(&self.server().target()).await?;
-        let available = rows(client, "SELECT name, default_version FROM pg_available_extensions").await?;
+        let available = client.query_rows("SELECT name, default_version FROM pg_available_extensions").await?;
         let (to, mut outdated, mut missing) = (self.trial.marker.to, Vec::new(), BTreeSet::new());
         for (name, version) in &self.trial.inventory.extensions {
             match available.iter().find(|row| row.text(0) == *name).map(|row| row.text(1)) {
@@ -209,7 +209,7 @@ impl AsMember<'_> {
         let user = step.member.config().replication.username.clone().unwrap_or_default();
         let client = &mut connect(&self.server().target()).await?;
         client.disable_logging_and_sync_commit().await?;
-        for row in rows(&mut step.session(None).await?, &logins_sql(&user)).await? {
+        for row in step.session(None).await?.query_rows(&logins_sql(&user)).await? {
             client.query(&row.text(1)).await?;
         }
         Ok(())
@@ -273,7 +273,7 @@ impl AsMember<'_> {
     async fn start_listening(&self, hosts: &[String], of_role: &Parameters) -> Result<u16, PgError> {
         let Trial { step, marker, .. } = self.trial;
         let mut overrides = parameters(QUIET.into_iter().chain(MODEST).filter(|(name, _)| *name != "ssl"));
-        for row in rows(&mut step.session(None).await?, ACCESS_FILES).await? {
+        for row in step.session(None).await?.query_rows(ACCESS_FILES).await? {
             let path = of_role.get(&row.text(0)).cloned().unwrap_or_else(|| row.text(1));
             overrides.insert(row.text(0), marker.data_dir.join(path).display().to_string());
         }

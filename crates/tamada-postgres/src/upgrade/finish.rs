@@ -6,7 +6,7 @@ use tamada_model::{FollowUp, FollowUps, UpgradeCheck, UpgradePlan};
 use tamada_pg_client::Client;
 
 use super::Step;
-use super::inventory::{names, rows};
+use super::inventory::names;
 use super::programs::listed;
 use crate::PgError;
 use crate::connect::StatementTimeout;
@@ -49,7 +49,7 @@ impl Step<'_> {
     /// Their OIDs and names.
     pub(super) async fn open_databases(&self) -> Result<Vec<(u32, String)>, PgError> {
         let sql = "SELECT oid, datname FROM pg_database WHERE datallowconn AND datconnlimit <> -2 ORDER BY 2";
-        let found = rows(&mut self.session(None).await?, sql).await?;
+        let found = self.session(None).await?.query_rows(sql).await?;
         Ok(found.iter().map(|row| (row.number(0).unwrap_or_default(), row.text(1))).collect())
     }
 
@@ -90,7 +90,7 @@ impl Step<'_> {
     async fn old_extensions(&self) -> Result<Option<String>, PgError> {
         let mut found = Vec::new();
         for (_, database) in self.open_databases().await? {
-            for row in rows(&mut self.session(Some(&database)).await?, OUTDATED).await? {
+            for row in self.session(Some(&database)).await?.query_rows(OUTDATED).await? {
                 found.push(format!(
                     "{} ({}, new: {}) in the database {database}",
                     row.text(0),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 use tamada_model::PgMajor;
-use tamada_pg_client::{Client, Rows};
+use tamada_pg_client::Client;
 
 use super::Step;
 use super::needs::Needs;
@@ -40,12 +40,8 @@ pub(super) struct Inventory {
     has_group_access: bool,
 }
 
-pub(super) async fn rows(client: &mut Client, sql: &str) -> Result<Rows, PgError> {
-    Ok(client.query(sql).await?.pop().unwrap_or_default())
-}
-
 pub(super) async fn names(client: &mut Client, sql: &str) -> Result<Vec<String>, PgError> {
-    Ok(rows(client, sql).await?.iter().map(|row| row.text(0)).collect())
+    Ok(client.query_rows(sql).await?.iter().map(|row| row.text(0)).collect())
 }
 
 /// An extension's name, or a library's as in `"$libdir/citus.so"`.
@@ -83,7 +79,7 @@ impl Step<'_> {
         for database in &inventory.databases {
             let client = &mut self.session(Some(database)).await?;
             let libraries = inventory.needs.add_database(client, database).await?;
-            let extensions = rows(client, "SELECT extname, extversion FROM pg_extension").await?;
+            let extensions = client.query_rows("SELECT extname, extversion FROM pg_extension").await?;
             if libraries.iter().any(|name| is_citus(name)) || extensions.iter().any(|row| is_citus(&row.text(0))) {
                 inventory.citus = Some(format!("the database {database}"));
             }

@@ -6,7 +6,7 @@ use postgres_protocol::escape::escape_literal;
 use tamada_pg_client::Client;
 
 use super::Step;
-use super::inventory::{names, rows};
+use super::inventory::names;
 use crate::PgError;
 
 const FUNCTIONS: &str =
@@ -61,7 +61,7 @@ impl Needs {
     pub async fn add_database(&mut self, client: &mut Client, database: &str) -> Result<Vec<String>, PgError> {
         let (libraries, user) = (names(client, FUNCTIONS).await?, format!("the database {database}"));
         libraries.iter().for_each(|library| self.add_library(library, &user));
-        for row in rows(client, DICTIONARIES).await? {
+        for row in client.query_rows(DICTIONARIES).await? {
             self.add(String::new(), row.text(1), format!("load the dictionary {} of {user}", row.text(0)));
         }
         Ok(libraries)
@@ -69,7 +69,7 @@ impl Needs {
 
     /// A login with such a setting lets PostgreSQL itself split the list, and search for the libraries.
     pub async fn add_defaults(&mut self, client: &mut Client) -> Result<(), PgError> {
-        for row in rows(client, DEFAULTS).await? {
+        for row in client.query_rows(DEFAULTS).await? {
             let options = [row.get(0), row.get(2)].into_iter().flatten().map(option).collect();
             let what = format!("admit a client with {}, which is set for {}", row.text(0), row.text(1));
             self.add(options, "SELECT".to_owned(), what);
@@ -80,7 +80,7 @@ impl Needs {
     /// Asks a server of the new version, which also knows the parameters that only it has.
     pub async fn of_parameters(client: &mut Client, uses_jit: bool) -> Result<Self, PgError> {
         let mut needs = Self::default();
-        for row in rows(client, LOADED_LATER).await? {
+        for row in client.query_rows(LOADED_LATER).await? {
             needs.add_library(&row.text(0), &format!("the parameter {}", row.text(1)));
         }
         // PostgreSQL does without a provider that is not installed, but a broken one fails the expensive queries.
@@ -95,11 +95,13 @@ impl Step<'_> {
     /// A standby also needs the plugins of the primary's slots, whose consumers follow a failover.
     pub(super) async fn output_plugins(&self) -> Result<Needs, PgError> {
         let client = &mut self.session(None).await?;
-        let mut slots = rows(client, PLUGINS).await?;
+        let mut slots = client.query_rows(PLUGINS).await?;
         let source = client.query_row("SELECT sender_host, sender_port FROM pg_stat_wal_receiver").await?;
         if let Some((host, port)) = source.get(0).zip(source.number(1)) {
             // Only pg_rewind needs this login, so `pg_hba.conf` may not permit it.
-            match async { rows(&mut self.connector.connect_to(host, port).await?, PLUGINS).await }.await {
+            match async { Ok::<_, PgError>(self.connector.connect_to(host, port).await?.query_rows(PLUGINS).await?) }
+                .await
+            {
                 Ok(of_source) => slots.extend(of_source),
                 Err(error) => tracing::info!("the output plugins of {host} are not tried: {}", error.with_causes()),
             }

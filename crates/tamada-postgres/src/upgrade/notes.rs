@@ -10,7 +10,6 @@ use std::{fs, io};
 
 use serde::{Deserialize, Serialize};
 
-use super::inventory::rows;
 use super::rebuilds::Stale;
 use super::{Step, refused};
 use crate::PgError;
@@ -43,7 +42,7 @@ impl Step<'_> {
         let mut notes = self.inherited_suspects().await?;
         for database in databases {
             let client = &mut self.session(Some(database)).await?;
-            let analyzed = rows(client, ANALYZED_BY_HAND).await?.into_iter().filter_map(|row| row.number(0));
+            let analyzed = client.query_rows(ANALYZED_BY_HAND).await?.into_iter().filter_map(|row| row.number(0));
             notes.analyzed.insert(database.clone(), analyzed.collect());
             notes.add_text_search(client, database, to).await?;
         }

@@ -11,7 +11,6 @@ use tamada_model::PgMajor;
 use tamada_pg_client::{Client, Target};
 
 use super::Step;
-use super::inventory::rows;
 use super::notes::{FILE, Notes};
 use super::programs::{listed, quote};
 use super::servers::PrivateServer;
@@ -76,7 +75,7 @@ async fn objects(client: &mut Client, database: u32, relations: &BTreeSet<u32>) 
             FROM pg_database WHERE datname = current_database() AND {OTHER_COLLATION} \
         ORDER BY 1, 2"
     );
-    let found = rows(client, &sql).await?.into_iter().map(|row| Stale {
+    let found = client.query_rows(&sql).await?.into_iter().map(|row| Stale {
         database,
         relation: row.number(0).unwrap_or_default(),
         row: row.text(1),
@@ -91,7 +90,7 @@ async fn objects(client: &mut Client, database: u32, relations: &BTreeSet<u32>) 
 impl Notes {
     pub async fn add_text_search(&mut self, client: &mut Client, database: &str, to: PgMajor) -> Result<(), PgError> {
         if client.version.major() < PgMajor::of(18) && to >= PgMajor::of(18) {
-            for index in rows(client, TEXT_SEARCH).await?.iter().filter_map(|row| row.number(0)) {
+            for index in client.query_rows(TEXT_SEARCH).await?.iter().filter_map(|row| row.number(0)) {
                 self.suspects.entry(database.to_owned()).or_default().insert(index);
                 self.causes.insert(TEXT_SEARCH_CAUSE.to_owned());
             }
@@ -132,7 +131,7 @@ impl Notes {
     pub(super) async fn record_stale(&mut self, server: &PrivateServer<'_>) -> Result<Vec<(String, Stale)>, PgError> {
         let sql = format!("SELECT oid, datname, {OTHER_COLLATION} FROM pg_database WHERE datallowconn ORDER BY 2");
         let mut found = Vec::new();
-        for row in rows(&mut connect(&server.target()).await?, &sql).await? {
+        for row in connect(&server.target()).await?.query_rows(&sql).await? {
             let (name, has_other_collation) = (row.text(1), row.boolean(2));
             let relations = self.suspects.get(&name).cloned().unwrap_or_default();
             self.causes.extend(has_other_collation.then(|| COLLATION_CAUSE.to_owned()));

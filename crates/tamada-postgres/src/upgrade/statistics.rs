@@ -9,7 +9,6 @@ use futures_util::future::join_all;
 use tamada_model::PgMajor;
 use tamada_pg_client::Client;
 
-use super::inventory::rows;
 use super::programs::listed;
 use super::{Step, refused};
 use crate::PgError;
@@ -110,7 +109,7 @@ impl Step<'_> {
             FROM pg_class c WHERE relkind IN ('r', 'm', 'p', 'f') AND relpersistence <> 't' AND relispopulated \
             ORDER BY relkind = 'f', relpages DESC, 1"
         );
-        let found = rows(&mut self.utf8_session(database, "").await?, &sql).await?.into_iter().map(|row| Relation {
+        let found = self.utf8_session(database, "").await?.query_rows(&sql).await?.into_iter().map(|row| Relation {
             database: database.to_owned(),
             database_oid,
             oid: row.number(0).unwrap_or_default(),

@@ -465,7 +465,7 @@ impl Ticker {
             if granted {
                 granted_by.insert(voter);
             }
-            if is_majority(membership, &granted_by) {
+            if is_majority(membership.get_joint_config(), &granted_by) {
                 return true;
             }
         }
@@ -485,6 +485,6 @@ impl Ticker {
 }
 
 /// During joint consensus, a majority of both the old and the new voters is required.
-fn is_majority(membership: &Membership, granted_by: &BTreeSet<u64>) -> bool {
-    membership.get_joint_config().iter().all(|voters| voters.intersection(granted_by).count() * 2 > voters.len())
+pub(crate) fn is_majority(joint_config: &[BTreeSet<u64>], nodes: &BTreeSet<u64>) -> bool {
+    joint_config.iter().all(|voters| voters.intersection(nodes).count() * 2 > voters.len())
 }

@@ -9,6 +9,7 @@ use openraft::{LogId, Vote};
 
 use super::Node;
 use super::status::Leader;
+use crate::consensus::is_majority;
 use crate::request::Follower;
 
 /// What the recipient of the read has stored.
@@ -36,8 +37,7 @@ impl Recipient {
     fn is_confirmed_by(&self, Follower { node, vote }: Follower) -> bool {
         let leads = self.vote == Some(vote) && vote.committed && vote.leader_id.node_id == self.node;
         let is_current = self.applied == self.last && self.last.is_some_and(|last| last.leader_id == vote.leader_id);
-        let both = BTreeSet::from([self.node, node]);
-        leads && is_current && self.voters.iter().all(|voters| voters.intersection(&both).count() * 2 > voters.len())
+        leads && is_current && is_majority(&self.voters, &[self.node, node].into())
     }
 }
 
