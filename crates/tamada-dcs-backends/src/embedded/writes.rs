@@ -109,14 +109,14 @@ impl MemberOps for Embedded {
 ///
 /// If the renewal is lost, the next HA cycle still has 4/5 of `retry_timeout` for an ordinary one, because `loop_wait` is
 /// at most `ttl` − 2 × `retry_timeout`.
-pub(super) fn left_for_deferral(times: DcsTimeouts) -> Option<Duration> {
+fn left_for_deferral(times: DcsTimeouts) -> Option<Duration> {
     let is_frequent = times.member_renewal_interval() < Duration::from_secs(1);
     is_frequent.then(|| times.ttl.saturating_sub(times.retry_timeout * 6 / 5))
 }
 
 impl Embedded {
     /// A streaming standby's lease only keeps it listed.
-    fn defer_renewal(&self, record: &Member, lease: u64) -> bool {
+    pub(super) fn defer_renewal(&self, record: &Member, lease: u64) -> bool {
         let left = left_for_deferral(self.local.times()).filter(|_| record.is_streaming() && !self.local.is_leading());
         left.is_some_and(|left| self.client.defer_renewal(lease.cast_signed(), left))
     }
