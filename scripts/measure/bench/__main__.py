@@ -180,6 +180,8 @@ def main() -> int:
     options = parser().parse_args()
     if options.publish and options.runs < PUBLISHED_RUNS:
         sys.exit(f"the manual's figures are from {PUBLISHED_RUNS} runs; raise --runs, or leave out --publish")
+    if options.publish and options.system:
+        sys.exit("the manual compares both programs in one run; leave out --system, or --publish")
     check_machine(options)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     scenarios = options.scenario or list(plan.SCENARIOS)

@@ -79,6 +79,10 @@ class Writer:
     def longest_gap(self, since: float = 0) -> float:
         return max(later - earlier for earlier, later in pairwise(self._commits) if later >= since)
 
+    def longest_shutdown_gap(self) -> float:
+        """A session that is being shut down may acknowledge its last commit late, so one commit does not end a gap."""
+        return max(later - earlier for earlier, later in zip(self._commits, self._commits[2:], strict=False))
+
     def last_commit(self) -> float:
         return self._commits[-1]
 
@@ -87,10 +91,7 @@ class Writer:
         return next((earlier, later) for earlier, later in pairwise(self._commits) if later >= moment)
 
     def change_of_server(self) -> tuple[float, float]:
-        """The times of the last commit but one on the former server, and of the first on the present one.
-
-        A session that is being shut down may acknowledge its last commit late, which would split the gap in two.
-        """
+        """The times of the last commit but one on the former server, and of the first on the present one."""
         first = self._commits.index(self.server_since)
         return self._commits[first - 2], self._commits[first]
 

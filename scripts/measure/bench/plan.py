@@ -98,8 +98,7 @@ def stages(
             planned += [[Job(f"upgrade-{name}-{run + 1}-tamada", measure)] for run in range(runs)]
     if not set(scenarios).isdisjoint(UPGRADES) and System.TAMADA in systems:
         for run in range(1, runs + 1):
-            if "major-upgrade" in scenarios or "upgrade-tables" in scenarios:
-                planned.append([Job(f"upgrade-tables-{run}-tamada", upgrade_tables.by_tamada)])
+            planned.append([Job(f"upgrade-tables-{run}-tamada", upgrade_tables.by_tamada)])
             planned.append([Job(f"upgrade-floor-{run}", upgrade_tables.floor)])
     if "real-size" in scenarios and System.TAMADA in systems:
         planned.append([Job("real-size-tamada", real_size.life_cycle, timeout=DAY)])
@@ -185,10 +184,7 @@ def _routing(scenarios: Collection[str], systems: Collection[System]) -> list[li
         return Job(f"vip-overlap-{fault}-{system}", partial(vip_overlap.overlap, fault, system), in_memory=True)
 
     routes = [route for route in Route if f"switchover-{route}" in scenarios]
-    if tamada:
-        planned += [[switchover(route, System.TAMADA)] for route in routes]
-    if peer:
-        planned.append([switchover(route, System.PEER) for route in routes])
+    planned += [[switchover(route, system)] for system in systems for route in routes]
     if "pgbouncer" in scenarios and tamada:
         planned += [[pooled(route, System.TAMADA)] for route in Route]
     if "pgbouncer" in scenarios and peer:

@@ -42,15 +42,16 @@ class ReconnectingLoad:
 
     def __exit__(self, *_: object) -> None:
         self._stop.set()
-        self._thread.join()
+        wait_for("the clients' statements have ended", lambda: not self._thread.is_alive())
         for connection in self._opened:
             connection.close()
 
     def recovered_at(self, since: float) -> float | None:
-        """The start of the first second with most of the due commits, counted from a commit after `since`."""
+        """The middle of the first second with most of the due commits, counted from a commit after `since`."""
         commits = sorted(commit for commit in self._commits if commit >= since)
         wanted = RECOVERED_SHARE * self._rate * WINDOW
-        return next((at for n, at in enumerate(commits) if bisect_left(commits, at + WINDOW) - n >= wanted), None)
+        starts = (at for n, at in enumerate(commits) if bisect_left(commits, at + WINDOW) - n >= wanted)
+        return next((start + WINDOW / 2 for start in starts), None)
 
     def _run(self) -> None:
         server, due = "", time.monotonic()

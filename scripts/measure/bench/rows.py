@@ -191,7 +191,7 @@ STALLS = [
     Row("floor: also three checks sent and three answered", "idle-routers", "floor", "ms/s"),
     Row("each further router from `init client`", "idle-further-client", "cpu_ms_per_s", "ms/s", Target(1)),
     Row("each further router on the DCS", "idle-further-dcs", "cpu_ms_per_s", "ms/s", Target(1)),
-    Row("floor: one check answered", "idle-routers", "router_floor", "ms/s"),
+    Row("one check answered by a Python loop", "idle-routers", "router_floor", "ms/s"),
 ]
 
 

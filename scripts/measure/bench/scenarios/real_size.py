@@ -131,7 +131,7 @@ class LifeCycle:
             values = {"seconds": time.monotonic() - start}
             if writer:
                 writer.wait_for_commits()
-                values["gap_s"] = writer.longest_gap()
+                values["gap_s"] = writer.longest_shutdown_gap()
         after = primary_identity(self.cluster)
         lost = sum(writer.lost_commits(self.cluster) for writer in self._writers)
         found = [line for line in self._stalls() if line not in stalls][:1]

@@ -51,7 +51,7 @@ def by_tamada(env: Environment) -> Iterator[Sample]:
     with _connect_clients(cluster, primary) as writer:
         await_version(cluster, request_upgrade(cluster, f"--to={NEW}", "--without-backup"), NEW)
         writer.wait_for_commits()
-    values = {"gap_s": writer.longest_gap(), "lost_commits": writer.lost_commits(cluster)}
+    values = {"gap_s": writer.longest_shutdown_gap(), "lost_commits": writer.lost_commits(cluster)}
     yield Sample("upgrade-tables", System.TAMADA, values)
 
 
@@ -65,4 +65,4 @@ def floor(env: Environment) -> Iterator[Sample]:
         writer.wait_for_commits()
     if cluster.sql(script.primary, "select sync_state from pg_stat_replication").strip() != "quorum":
         raise BenchError("the script's primary has committed without a synchronous standby")
-    yield Sample("upgrade-floor", System.TAMADA, {"gap_s": writer.longest_gap(), "pg_upgrade_s": seconds})
+    yield Sample("upgrade-floor", System.TAMADA, {"gap_s": writer.longest_shutdown_gap(), "pg_upgrade_s": seconds})
