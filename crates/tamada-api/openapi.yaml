@@ -32,6 +32,11 @@ paths:
   /leader:
     $ref: "#/components/pathItems/HealthCheck"
     summary: The member holds the leader lock, whatever PostgreSQL's state
+    parameters:
+      - name: interval_ms
+        in: query
+        description: The time between the caller's checks. If `loop_wait` is no longer, the HA cycle's status may answer
+        schema: {type: integer, minimum: 0}
   /standby-leader:
     $ref: "#/components/pathItems/HealthCheck"
     summary: The member is the running leader of a standby cluster
