@@ -2,13 +2,21 @@
 
 use std::time::Duration;
 
-use rustix::time::{ClockId, clock_gettime};
 use tamada_model::{Mono, Now, Wall};
 use tokio::time::Instant;
 
+/// rustix's function panics on a kernel whose vDSO lacks `getcpu`, such as User-mode Linux.
+fn clock_gettime(clock: libc::clockid_t) -> libc::timespec {
+    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    // SAFETY: the call only writes to `time`.
+    let result = unsafe { libc::clock_gettime(clock, &raw mut time) };
+    assert_eq!(result, 0, "Linux has the clock {clock}");
+    time
+}
+
 /// The time since boot on `CLOCK_BOOTTIME`, which never steps and keeps running while the host is suspended.
 pub fn boottime() -> Duration {
-    let time = clock_gettime(ClockId::Boottime);
+    let time = clock_gettime(libc::CLOCK_BOOTTIME);
     Duration::new(time.tv_sec.unsigned_abs(), u32::try_from(time.tv_nsec).unwrap_or(0))
 }
 
@@ -19,13 +27,13 @@ pub fn mono() -> Mono {
 
 /// Both clocks, read one after the other.
 pub fn now() -> Now {
-    let (mono, wall) = (mono(), clock_gettime(ClockId::Realtime));
+    let (mono, wall) = (mono(), clock_gettime(libc::CLOCK_REALTIME));
     Now { mono, wall: Wall::from_micros(wall.tv_sec * 1_000_000 + wall.tv_nsec / 1000) }
 }
 
 /// `CLOCK_MONOTONIC` in microseconds, which systemd compares with its own reading. Nothing else uses this clock.
 pub fn monotonic_micros() -> i64 {
-    let now = clock_gettime(ClockId::Monotonic);
+    let now = clock_gettime(libc::CLOCK_MONOTONIC);
     now.tv_sec * 1_000_000 + now.tv_nsec / 1000
 }
 
