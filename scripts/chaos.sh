@@ -35,7 +35,7 @@ elif [ -n "${SCENARIO:-}" ]; then
 else
   filters=(scenario_ vip::chaos:: mixed:: a_kernel_resets_a_machine)
   find_patroni
-  if ! have linux.uml; then not_tested "User-mode Linux is not installed" "the kernel watchdog"; fi
+  find_user_mode_linux
 fi
 
 export TAMADA_CHAOS=yes

@@ -20,7 +20,7 @@
 #   bench     the same, wrk and Node.js
 #   packaging   readelf, rpmbuild and jq, for `make dist`
 #   containers  debootstrap, systemd-nspawn, lintian, rpmlint, SSH, venv and Podman, for `make package-test`
-#   kernel    User-mode Linux, for the test of a kernel's watchdog; only where the distribution has it
+#   kernel    patchelf, to run User-mode Linux in the test of a kernel's watchdog
 #
 # Packages come from the distribution (Debian, Ubuntu), with sudo where we are not root. Nothing that the packages
 # would start by themselves is started: no PostgreSQL cluster is created, the services of etcd, PgBouncer and
@@ -137,7 +137,7 @@ need() {
       want chromium chromium
       want chromedriver chromium-driver
       ;;
-    kernel) want linux.uml user-mode-linux ;;
+    kernel) want patchelf patchelf ;;
     cluster)
       want_postgres
       want curl curl
@@ -226,7 +226,6 @@ install_missing() {
           services+=(prometheus.service)
         fi
         ;;
-      user-mode-linux) if ! apt-cache show user-mode-linux >/dev/null 2>&1; then unset 'missing[i]'; fi ;;
     esac
   done
   if [ ${#missing[@]} = 0 ]; then return; fi

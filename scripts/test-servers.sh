@@ -165,6 +165,20 @@ find_new_pgbouncer() {
   export TAMADA_TEST_NEW_PGBOUNCER_BIN=$cache/pgbouncer-new/bin
 }
 
+# User-mode Linux; Debian 12's cannot start a process on a processor with AMX. Sets TAMADA_TEST_UML, unless the download
+# fails.
+find_user_mode_linux() {
+  local place=$cache/uml loader
+  if ! [ -x "$place/linux" ]; then
+    fetch "the kernel watchdog" unpack_debian sid "$place/root" user-mode-linux || return 0
+    loader=$(find "$place/root/usr/lib" -type f -name 'ld-linux-*' -print -quit)
+    # It needs its own suite's C library, and does not boot if that loader is run as a command.
+    patchelf --set-interpreter "$loader" --set-rpath "${loader%/*}" --output "$place/linux" "$place/root/usr/bin/linux.uml"
+    chmod a+rx "$place" "$place/linux"
+  fi
+  export TAMADA_TEST_UML=$place
+}
+
 # Clusters that clone and rewind side by side keep a disk so busy that their leases expire, so they live in memory if it has
 # room and allows programs to run.
 keep_clusters_in_memory() {

@@ -167,7 +167,7 @@ export PATH=/usr/sbin:/usr/bin:/sbin:/bin
 cd "${0%/*}" && mount -t proc proc /proc && ip link set lo up
 mkdir -p /dev/shm && mount -t tmpfs shm /dev/shm
 if [ -e first.log ]; then touch was-reset; echo o >/proc/sysrq-trigger; sleep 60; fi
-module=/usr/lib/uml/modules/$(uname -r)/kernel/drivers/watchdog/softdog.ko
+module=@UML@/root/usr/lib/uml/modules/$(uname -r)/kernel/drivers/watchdog/softdog.ko
 perl -e 'open F, "<", shift; $with = "nowayout=0"; exit syscall @FINIT_MODULE@, fileno F, $with, 0' $module || exit
 chmod 666 /dev/watchdog1
 lead() {
@@ -188,10 +188,9 @@ sleep 60
 #[test]
 #[ignore = "make chaos"]
 fn a_kernel_resets_a_machine_only_if_its_leader_froze() {
-    let kernel = Path::new("/usr/bin/linux.uml");
-    if !kernel.exists() {
+    let Ok(uml) = std::env::var("TAMADA_TEST_UML") else {
         return tamada_testing::skip("needs User-mode Linux, which `make chaos` installs");
-    }
+    };
     let mut cluster = TestCluster::new(DcsKind::Embedded { witnesses: 0 }, 1);
     cluster.start_all();
     cluster.wait_for_cluster(0);
@@ -199,11 +198,14 @@ fn a_kernel_resets_a_machine_only_if_its_leader_froze() {
 
     cluster.write_configuration(0, "watchdog: {mode: required, device: /dev/watchdog1}");
     let machine = cluster.base.join("machine.sh");
-    write_script(&machine, &MACHINE.replace("@FINIT_MODULE@", &libc::SYS_finit_module.to_string()));
+    write_script(
+        &machine,
+        &MACHINE.replace("@UML@", &uml).replace("@FINIT_MODULE@", &libc::SYS_finit_module.to_string()),
+    );
     let init = format!("init={}", machine.display());
     let arguments =
         ["mem=512M", "root=/dev/root", "rootfstype=hostfs", "rw", "quiet", "con=null", "con0=null,fd:2", &init, "--"];
-    cluster.start_program(0, kernel, &arguments.map(AsRef::as_ref));
+    cluster.start_program(0, &Path::new(&uml).join("linux"), &arguments.map(AsRef::as_ref));
     let is_there = |step: &str| cluster.base.join(step).exists();
     wait("the machine is reset", || is_there("was-reset").then_some(()));
     assert!(is_there("outlived"), "an agent that has ended needs no watchdog");
