@@ -53,8 +53,7 @@ impl Postgres {
         if preparation == Preparation::OneCheckpoint {
             return Ok(());
         }
-        // The pages that get dirty during this wait need time for another checkpoint, or the shutdown would write them.
-        await_replay(&mut client, Deadline::after(deadline.left().saturating_sub(took * 2 + REPLAY_PAUSE))).await?;
+        await_replay(&mut client, Deadline::after(time_for_replay(deadline.left(), took))).await?;
         let mut before = u64::MAX;
         for _ in 0..MAX_REPETITIONS {
             rows(&mut client, END_AUTOVACUUM).await?;
@@ -72,6 +71,11 @@ impl Postgres {
         self.await_checkpoint(client.query(checkpoint_before_shutdown(self.major()))).await?;
         Ok(started.time())
     }
+}
+
+/// The pages that get dirty during the wait need time for another checkpoint, or the shutdown would write them.
+fn time_for_replay(left: Duration, checkpoint: Duration) -> Duration {
+    left.saturating_sub(checkpoint * 2 + REPLAY_PAUSE).max(left / 2)
 }
 
 /// For each WAL sender, the least that its standby has had left to replay, and since when.
@@ -116,6 +120,13 @@ async fn rows(client: &mut Client, query: &str) -> Result<Vec<Row>, PgError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_replay_and_another_checkpoint_share_the_time() {
+        let [quick, slow] = [1, 4].map(Duration::from_secs);
+        assert!(time_for_replay(LIMIT - quick, quick) + quick < LIMIT - quick);
+        assert_eq!(time_for_replay(LIMIT - slow, slow), Duration::from_secs(3));
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_standby_that_catches_up_is_awaited_and_one_that_falls_behind_is_not() {
