@@ -262,4 +262,8 @@ async fn only_the_frequent_renewals_of_a_streaming_standby_are_deferred() {
     assert!(!a.defer_renewal(&Member::default(), lease), "it does not stream");
     a.local().set_leading(true);
     assert!(!a.defer_renewal(&streaming, lease), "a standby leader streams too");
+
+    a.local().set_leading(false);
+    a.local().set_times(DcsTimeouts { ttl: TTL + retry_timeout * 2, lock_ttl, retry_timeout });
+    assert!(!a.defer_renewal(&streaming, lease), "too little of that TTL is left to repeat a lost renewal");
 }
