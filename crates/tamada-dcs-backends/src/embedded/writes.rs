@@ -109,7 +109,7 @@ impl MemberOps for Embedded {
 ///
 /// If the renewal is lost, the next HA cycle still has 4/5 of `retry_timeout` for an ordinary one, because `loop_wait` is
 /// at most `ttl` − 2 × `retry_timeout`.
-fn left_for_deferral(times: DcsTimeouts) -> Option<Duration> {
+pub(super) fn left_for_deferral(times: DcsTimeouts) -> Option<Duration> {
     let is_frequent = times.member_renewal_interval() < Duration::from_secs(1);
     is_frequent.then(|| times.ttl.saturating_sub(times.retry_timeout * 6 / 5))
 }
