@@ -367,7 +367,10 @@ impl Life {
         };
         self.move_operator_from(&[standby, host.unwrap_or(standby)]);
         self.reach(stage);
-        host.into_iter().for_each(|host| self.hosts.cluster.freeze_agent(host));
+        // A frozen agent cannot end the stage. But a removal's stage is read from the store, which may need its vote.
+        if let Some(host) = host.filter(|_| stage.hold != Hold::FrozenSubject) {
+            self.hosts.cluster.freeze_agent(host);
+        }
         let is_held = self.is_held(stage);
         if is_held {
             self.disturb();
