@@ -499,6 +499,11 @@ impl Agent {
         if let Job::CopySlots { slots, .. } = job {
             self.state.slot_copies.names.extend(slots.iter().map(|slot| slot.name.clone()));
         }
+        // These jobs can remove the copies, which does not suggest that the next ones will become invalid.
+        if let Job::Clone { .. } | Job::Reinitialize { .. } | Job::Rewind { .. } | Job::Pitr(_) | Job::Upgrade(_) = job
+        {
+            self.state.slot_copies = SlotCopies::default();
+        }
         match job {
             Job::Bootstrap => {
                 let ok = matches!(end, JobEnd::Done | JobEnd::StillStarting);
