@@ -499,8 +499,9 @@ impl Agent {
         if let Job::CopySlots { slots, .. } = job {
             self.state.slot_copies.names.extend(slots.iter().map(|slot| slot.name.clone()));
         }
-        // These jobs can remove the copies, which does not suggest that the next ones will become invalid.
+        // These jobs can remove the copies. The backoff is only for copies that became invalid.
         if let Job::Clone { .. } | Job::Reinitialize { .. } | Job::Rewind { .. } | Job::Pitr(_) | Job::Upgrade(_) = job
+            && !matches!(end, JobEnd::Deferred(_))
         {
             self.state.slot_copies = SlotCopies::default();
         }

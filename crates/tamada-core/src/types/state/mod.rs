@@ -323,7 +323,8 @@ pub struct FailsafeState {
     pub inherited_grant_until: Option<Mono>,
 }
 
-/// Recent copies of logical slots. Dropped when all copies are verified and have outlasted the backoff.
+/// Recent copies of logical slots. Dropped when all copies are verified and have outlasted the backoff, or when a job
+/// replaces the data.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct SlotCopies {
     pub backoff: Option<CopyBackoff>,
