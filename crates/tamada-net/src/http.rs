@@ -31,6 +31,8 @@ use url::Address;
 
 /// A kept connection that fails this soon was closed before the request. A later failure is the server's answer to it.
 const REPEAT_WITHIN: Duration = Duration::from_secs(1);
+/// Includes the TLS handshake. A request may have minutes for its response, and Linux would try a lost host for two.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEPALIVE_PROBES: u32 = 5;
 
@@ -132,7 +134,7 @@ impl Transport<'_> {
     async fn send(&self, request: &Request, limit: Duration) -> Result<Response, RequestError> {
         let mut is_sent = false;
         timeout(limit, self.attempt(request, Deadline::after(limit), &mut is_sent)).await.unwrap_or_else(|_| {
-            let reason = format!("timed out after {:.1} seconds", limit.as_secs_f64());
+            let reason = timed_out(limit);
             Err(if is_sent { RequestError::Unanswered(reason) } else { RequestError::Unreachable(reason.into()) })
         })
     }
@@ -163,7 +165,9 @@ impl Transport<'_> {
         }
         let tls = if address.https { Some(self.tls.get().await.map_err(impossible)?) } else { None };
         let tls_version = self.tls.version();
-        let mut connection = connect(&address.host, &resolved, tls, deadline).await?;
+        let connecting = connect(&address.host, &resolved, tls, Deadline::after(deadline.left().min(CONNECT_TIMEOUT)));
+        let mut connection =
+            timeout(CONNECT_TIMEOUT, connecting).await.map_err(|_| not_sent(timed_out(CONNECT_TIMEOUT)))??;
         connection.tls_version = tls_version;
         *is_sent = true;
         self.exchange(connection, &address, message).await.map_err(|error| match PeerAlert::find(&*error) {
@@ -245,10 +249,45 @@ async fn connect_to_any(mut candidates: &[SocketAddr], deadline: Deadline) -> st
     TcpStream::connect(candidates).await
 }
 
+fn timed_out(limit: Duration) -> String {
+    format!("timed out after {:.1} seconds", limit.as_secs_f64())
+}
+
 fn impossible(error: impl ToString) -> RequestError {
     RequestError::Impossible(error.to_string())
 }
 
 fn not_sent(error: impl ToString) -> RequestError {
     RequestError::Unreachable(error.to_string().into())
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::{TcpListener, TcpSocket};
+
+    use super::*;
+
+    const LIMIT: Duration = Duration::from_secs(13);
+
+    async fn post(scheme: &str, listener: &TcpListener) -> RequestError {
+        post_json(&format!("{scheme}://{}/", listener.local_addr().unwrap()), String::new(), LIMIT).await.unwrap_err()
+    }
+
+    #[tokio::test]
+    async fn only_the_response_may_take_the_whole_limit() {
+        let frozen = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        // With a full backlog, Linux drops each SYN, as if the host were lost.
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let lost = socket.listen(0).unwrap();
+        let _queued = TcpStream::connect(lost.local_addr().unwrap()).await.unwrap();
+
+        let (tcp, tls, response) = tokio::join!(post("http", &lost), post("https", &frozen), post("http", &frozen));
+        for error in [tcp, tls] {
+            assert!(matches!(error, RequestError::Unreachable(_)), "{error:?}");
+            assert_eq!(error.to_string(), "timed out after 10.0 seconds");
+        }
+        assert!(matches!(response, RequestError::Unanswered(_)), "{response:?}");
+        assert_eq!(response.to_string(), "timed out after 13.0 seconds");
+    }
 }
