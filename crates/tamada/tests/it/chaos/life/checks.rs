@@ -205,11 +205,11 @@ impl Life {
         let former = std::mem::replace(&mut self.scene.system, system);
         if has_recovered && !self.has_mark(mark) {
             self.clients.record().discard(|row| row.mark >= mark);
-            (self.consumed_since, self.has_gone_back) = (None, true);
+            (self.consumed_since, self.has_lost_slot) = (None, true);
         }
         if has_rolled_back && self.scene.system != former {
             self.clients.record().discard(|row| row.system == former);
-            (self.consumed_since, self.has_gone_back) = (None, true);
+            (self.consumed_since, self.has_lost_slot) = (None, true);
         }
     }
 
@@ -258,8 +258,11 @@ impl Life {
         self.until("doctor agrees", || self.compare_with_doctor());
     }
 
-    /// A recovery or a rollback creates the slot again, so the consumer then only has to go on.
+    /// After the slot was created again, the consumer only has to go on.
     fn check_consumer(&mut self) {
+        if self.has_failed_over_before_slot_copy() {
+            (self.consumed_since, self.has_lost_slot) = (None, true);
+        }
         let began = clock();
         self.until("the consumer has the rows", || {
             let changes = fs::read_to_string(self.base().join("changes")).unwrap_or_default();
@@ -335,7 +338,7 @@ impl Life {
         let is_true = |finding: &&Finding| {
             due.iter().any(|sign| finding.is(*sign))
                 || outdated.iter().any(|name| finding.is_about(name))
-                || self.has_gone_back && finding.code == "slot-gap"
+                || self.has_lost_slot && finding.code == "slot-gap"
                 || !self.off.is_empty() && CONSEQUENCES_OF_ABSENCE.contains(&finding.code.as_str())
         };
         let unreported =

@@ -89,8 +89,8 @@ pub struct Life {
     pub rules: Vec<String>,
     /// The consumer of the logical slot must have every row from this time on.
     pub consumed_since: Option<Instant>,
-    /// A recovery or a rollback has created that slot again.
-    pub has_gone_back: bool,
+    /// That slot was created again, for a reason that the manual names.
+    pub has_lost_slot: bool,
     pub scene: Scene,
     last_number: u32,
     /// PgBouncer, or the consumer.
@@ -108,7 +108,7 @@ impl Life {
             off: BTreeSet::new(),
             rules: Vec::new(),
             consumed_since: None,
-            has_gone_back: false,
+            has_lost_slot: false,
             scene: Scene::new(0),
             last_number: 0,
             _service: None,

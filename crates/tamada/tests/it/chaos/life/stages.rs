@@ -20,8 +20,9 @@ pub enum Hold {
     Analysis,
     /// `ALTER ROLE` waits for a lock.
     RoleLock,
-    /// The agent that is being removed is frozen, and the command is interrupted once it waits for that agent.
-    FrozenSubject,
+    /// The agent that is being removed is frozen when the command has printed this, unless it has left by then. The
+    /// command is interrupted once it waits for that agent.
+    FrozenSubject(&'static str),
     /// The command has ended, and what it has begun lasts.
     End,
 }
@@ -78,7 +79,7 @@ const UPGRADING: Stage =
     upgrade("upgrade:upgrading", Program("pg_upgrade*--archive_command=*")).losing(EVERYTHING).or(Op::AbortUpgrade);
 const FINISHING: Stage = stage("upgrade:finishing", Op::UpgradeWithoutReserve, Analysis);
 const COMPLETED: Stage = calm("upgrade:completed", Op::UpgradeWithoutReserve, End);
-const LEAVING: Stage = stage("remove:leaving", Op::Remove, FrozenSubject).needing(&[Primary]);
+const LEAVING: Stage = stage("remove:leaving", Op::Remove, FrozenSubject("Waiting for")).needing(&[Primary]);
 /// Two voters remain, so neither may fail.
 const REMOVAL: Stage =
     stage("remove", Op::Remove, Printed("from the embedded store")).losing(AND_COMMAND).needing(&[Primary]);
@@ -119,6 +120,8 @@ const FURTHER_PHASES: &[Stage] = &[
     stage("restart", Op::Restart, ARCHIVER),
     calm("hba", Op::Hba, Printed("Added rule")),
     stage("stanza", Op::Stanza, Program("pgbackrest*stanza-create*")).losing(AND_COMMAND),
+    // The command waits so long for the frozen voter that the member's key would not outlast a second command.
+    stage("remove:unaware", Op::Remove, FrozenSubject("from the embedded store")).needing(&[Primary]),
     stage("remove:witness", Op::RemoveWitness, Printed("from the embedded store"))
         .losing(AND_COMMAND)
         .needing(&[Primary, Standby]),

@@ -187,7 +187,7 @@ impl Life {
             Hold::Program(pattern) => self.gate.close(pattern),
             Hold::Analysis => self.gate.hold_sql(),
             Hold::RoleLock => self.lock_roles(),
-            Hold::Start | Hold::Printed(_) | Hold::Phase(_) | Hold::FrozenSubject | Hold::End => {}
+            Hold::Start | Hold::Printed(_) | Hold::Phase(_) | Hold::FrozenSubject(_) | Hold::End => {}
         }
         self.scene.log_sizes = self.log_sizes();
         let subject = if stage.op.is_recovery() || stage.op == Op::Restart { primary } else { standby };
@@ -209,8 +209,8 @@ impl Life {
                 prints(self, text);
                 self.scene.runs[0].signal(Signal::STOP);
             }
-            Hold::FrozenSubject => {
-                prints(self, "from the embedded store");
+            Hold::FrozenSubject(text) => {
+                prints(self, text);
                 self.hosts.cluster.freeze_agent(standby);
                 prints(self, "Waiting for");
                 self.scene.runs[0].signal(Signal::INT);
@@ -255,10 +255,22 @@ impl Life {
         (0..self.layout.databases()).map(size).collect()
     }
 
+    /// What each agent has logged since the held operation began.
+    fn new_logs(&self) -> Vec<String> {
+        (0..).zip(&self.scene.log_sizes).map(|(host, size)| self.hosts.cluster.log_from(host, *size)).collect()
+    }
+
+    /// An upgrade leaves the standbys without the logical slot at first. Only a switchover waits for their copies.
+    pub fn has_failed_over_before_slot_copy(&self) -> bool {
+        let has_asked_for = |ops: &[Op]| ops.iter().any(|op| self.scene.asked.contains(op));
+        has_asked_for(&[Op::UpgradeWithReserve, Op::UpgradeWithoutReserve])
+            && !has_asked_for(&[Op::Switchover, Op::Rolling, Op::Setup, Op::Remove])
+            && self.new_logs().iter().any(|log| log.contains("this promotion loses the logical slot"))
+    }
+
     /// The phases that the agents have entered since the held operation began, in order.
     fn phases(&self) -> Vec<String> {
-        let logs: Vec<String> =
-            (0..).zip(&self.scene.log_sizes).map(|(host, size)| self.hosts.cluster.log_from(host, *size)).collect();
+        let logs = self.new_logs();
         let mut lines: Vec<_> =
             logs.iter().flat_map(|log| log.lines()).filter_map(|line| line.split_once("entering phase \"")).collect();
         // Each begins with its time.
@@ -275,7 +287,7 @@ impl Life {
             Hold::Printed(_) => !self.scene.runs[0].has_ended() && self.scene.held_since.elapsed() < FROZEN_CLAIM,
             Hold::RoleLock => !self.scene.runs[0].has_ended(),
             // The member's key must outlast the start of the next command.
-            Hold::FrozenSubject => {
+            Hold::FrozenSubject(_) => {
                 self.ctl("list").contains(&format!("| {} ", self.name(self.scene.standby)))
                     && self.scene.held_since.elapsed() < TTL / 3
             }
@@ -367,8 +379,8 @@ impl Life {
         };
         self.move_operator_from(&[standby, host.unwrap_or(standby)]);
         self.reach(stage);
-        // A frozen agent cannot end the stage. But a removal's stage is read from the store, which may need its vote.
-        if let Some(host) = host.filter(|_| stage.hold != Hold::FrozenSubject) {
+        // The victim is frozen so that it cannot end the stage, unless `is_held` may need its vote to read the store.
+        if let Some(host) = host.filter(|_| !matches!(stage.hold, Hold::FrozenSubject(_))) {
             self.hosts.cluster.freeze_agent(host);
         }
         let is_held = self.is_held(stage);
