@@ -178,6 +178,11 @@ impl Stage {
         Op::paired().into_iter().filter(|op| self.hold != Start || takes_claim(op)).collect()
     }
 
+    /// An upgraded standby starts without logical slots.
+    pub fn precedes_slot_copies(&self) -> bool {
+        matches!(self.hold, Phase("committed" | "starting") | Analysis)
+    }
+
     pub fn holds_claim(&self) -> bool {
         stages_of(Ongoing::Claimed).contains(self)
     }

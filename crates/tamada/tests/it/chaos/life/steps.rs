@@ -54,6 +54,8 @@ pub struct Scene {
     /// The sizes of the agents' logs when the held operation began.
     log_sizes: Vec<u64>,
     held_since: Instant,
+    /// The step causes a failover while no standby may have the logical slot.
+    may_lose_slot: bool,
 }
 
 impl Scene {
@@ -74,6 +76,7 @@ impl Scene {
             copies: BTreeSet::new(),
             log_sizes: Vec::new(),
             held_since: clock(),
+            may_lose_slot: false,
         }
     }
 
@@ -105,6 +108,11 @@ impl Life {
         let mut hasher = DefaultHasher::new();
         (seed, step.to_string()).hash(&mut hasher);
         self.scene = Scene::new(hasher.finish());
+        self.scene.may_lose_slot = match step {
+            Step::Overlap(stage, ops) => stage.precedes_slot_copies() && ops.contains(&Op::Failover),
+            Step::Loss(stage, victim) => stage.precedes_slot_copies() && *victim == Victim::Primary,
+            Step::Absence(_) => false,
+        };
         self.cast();
         self.mark();
         let outcome = match step {
@@ -260,11 +268,8 @@ impl Life {
         (0..).zip(&self.scene.log_sizes).map(|(host, size)| self.hosts.cluster.log_from(host, *size)).collect()
     }
 
-    /// An upgrade leaves the standbys without the logical slot at first. Only a switchover waits for their copies.
     pub fn has_failed_over_before_slot_copy(&self) -> bool {
-        let has_asked_for = |ops: &[Op]| ops.iter().any(|op| self.scene.asked.contains(op));
-        has_asked_for(&[Op::UpgradeWithReserve, Op::UpgradeWithoutReserve])
-            && !has_asked_for(&[Op::Switchover, Op::Rolling, Op::Setup, Op::Remove])
+        self.scene.may_lose_slot
             && self.new_logs().iter().any(|log| log.contains("this promotion loses the logical slot"))
     }
 
