@@ -28,12 +28,17 @@ type Sign = (&'static str, &'static str);
 
 impl Finding {
     fn is_about(&self, name: &str) -> bool {
-        self.member == name || self.message.contains(name)
+        name.is_empty() || self.member == name || mentions(&self.message, name)
     }
 
     fn is(&self, (code, name): Sign) -> bool {
         self.code == code && self.is_about(name)
     }
+}
+
+/// Only a whole word counts, because `db1` also occurs in hexadecimal IDs.
+pub fn mentions(text: &str, name: &str) -> bool {
+    text.split(|it: char| !it.is_alphanumeric()).any(|word| word == name)
 }
 
 fn require(holds: bool, otherwise: impl FnOnce() -> String) -> Result<(), String> {
@@ -205,12 +210,16 @@ impl Life {
         let former = std::mem::replace(&mut self.scene.system, system);
         if has_recovered && !self.has_mark(mark) {
             self.clients.record().discard(|row| row.mark >= mark);
-            (self.consumed_since, self.has_lost_slot) = (None, true);
+            self.allow_slot_gap();
         }
         if has_rolled_back && self.scene.system != former {
             self.clients.record().discard(|row| row.system == former);
-            (self.consumed_since, self.has_lost_slot) = (None, true);
+            self.allow_slot_gap();
         }
+    }
+
+    fn allow_slot_gap(&mut self) {
+        (self.consumed_since, self.has_lost_slot) = (None, true);
     }
 
     fn check_rows(&self) {
@@ -261,7 +270,7 @@ impl Life {
     /// After the slot was created again, the consumer only has to go on.
     fn check_consumer(&mut self) {
         if self.has_failed_over_before_slot_copy() {
-            (self.consumed_since, self.has_lost_slot) = (None, true);
+            self.allow_slot_gap();
         }
         let began = clock();
         self.until("the consumer has the rows", || {

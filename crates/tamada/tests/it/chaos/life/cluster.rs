@@ -252,7 +252,9 @@ impl Life {
     /// The cluster's data is too large to keep for every failure of a run.
     pub fn keep_logs(&self) -> PathBuf {
         self.scene.runs.iter().for_each(|run| self.note(run));
-        for command in ["list", "why", "doctor"] {
+        let exited = (0..self.layout.names().len()).filter(|host| self.has_exited(*host));
+        self.note(format_args!("not running: {:?}", Vec::from_iter(exited.map(|host| self.name(host)))));
+        for command in ["list", "store status", "why", "doctor"] {
             self.note(self.ctl(command));
         }
         let kept = self.base().with_extension("logs");

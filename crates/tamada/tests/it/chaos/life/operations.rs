@@ -8,6 +8,7 @@ use std::process::ExitStatus;
 use rustix::process::Signal;
 use tamada_model::{Action, Ongoing};
 
+use super::checks::mentions;
 use super::cluster::Life;
 use crate::cluster::{clock, signal};
 use crate::testbed::pgbouncer::Client;
@@ -266,7 +267,7 @@ impl Life {
                 })
             }
             Op::Remove | Op::RemoveWitness => promising(format!("member remove {name} --force"), move |life, _| {
-                let omits_it = |command| life.try_ctl(command).is_ok_and(|list| !list.contains(name));
+                let omits_it = |command| life.try_ctl(command).is_ok_and(|list| !mentions(&list, name));
                 life.has_exited(subject) && omits_it("list -f tsv") && omits_it("store status")
             }),
             // The step asks `doctor` before it resumes.
