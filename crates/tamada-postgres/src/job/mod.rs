@@ -31,6 +31,7 @@ mod restore;
 mod restore_overshoot;
 mod restore_plan;
 mod rewind;
+mod socket_locks;
 pub(crate) mod stale_histories;
 mod start;
 pub mod start_failure;

@@ -262,6 +262,8 @@ impl Postgres {
         }
         let mut stderr = None;
         if self.captures_recovery_log() {
+            // The log's first error counts as the cause of a failed recovery.
+            self.remove_stale_socket_locks().await;
             args.extend(recovery_log::SERVER_OPTIONS.map(str::to_owned));
             let open =
                 |config: &PostgresConfig| recovery_watch::open_for_server(&bootstrap_record::recovery_log(config));

@@ -53,7 +53,11 @@ impl Postgres {
     ) -> Result<Started, PgError> {
         self.0.conf.with(|conf| conf.last_good.unblock());
         let (early, log_before) = (Deadline::after(EARLY), self.log_position().await);
-        let first = self.start_once(role, None, deadline, handle).await;
+        let may_retry = || !deadline.has_passed() && self.postmaster().is_none();
+        let mut first = self.start_once(role, None, deadline, handle).await;
+        if matches!(first, Err(PgError::StartFailed { .. })) && self.remove_stale_socket_locks().await && may_retry() {
+            first = self.start_once(role, None, deadline, handle).await;
+        }
         // The job that follows a recovery finds the cause itself.
         if !is_failure(&first) || self.captures_recovery_log() {
             return first;
@@ -63,7 +67,6 @@ impl Postgres {
         let mut changes = self.changes_since_last_start(role).await;
         let changed = changes.iter().map(|change| change.name().to_owned()).collect();
         changes.retain(|change| is_early && self.can_prevent_start(change));
-        let may_retry = || !deadline.has_passed() && self.postmaster().is_none();
         let mut attempts = attempts(changes);
         if has_exited && is_early && quote.is_none() && may_retry() {
             match self.repeat_with_captured_output(role, deadline, handle).await? {

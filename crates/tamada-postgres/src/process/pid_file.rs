@@ -48,14 +48,17 @@ impl PidFile {
         let data_dir = fs::canonicalize(&self.data_dir).unwrap_or(self.data_dir);
         Self { data_dir, ..self }
     }
+
+    /// Whether a process has the pid, but is not the running postmaster of `data_dir`.
+    pub(crate) fn names_another_process(&self, data_dir: &Path, program_name: &str) -> bool {
+        table::stat(self.pid).is_some() && !is_postmaster(self, data_dir, program_name)
+    }
 }
 
 /// The pid in a stale pid file, if it now belongs to an unrelated process or to a zombie postmaster. PostgreSQL
 /// mistakes either for a running server unless the pid is passed in `PG_GRANDPARENT_PID`.
 pub(crate) fn stale_pid(data_dir: &Path, program_name: &str) -> Option<i32> {
-    let file = read(data_dir)?;
-    let exists = table::stat(file.pid).is_some();
-    (exists && !is_postmaster(&file, data_dir, program_name)).then_some(file.pid)
+    read(data_dir).filter(|file| file.names_another_process(data_dir, program_name)).map(|file| file.pid)
 }
 
 pub fn parse(text: &str) -> Option<PidFile> {

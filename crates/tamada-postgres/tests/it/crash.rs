@@ -1,5 +1,7 @@
 //! Recovery from a crash of the postmaster.
 
+use std::io::{BufRead as _, BufReader};
+use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use tamada_model::*;
@@ -122,6 +124,36 @@ async fn reused_pid_is_not_taken_for_the_postmaster() {
     assert_eq!(node.run(Job::StartPrimary { timeout: TIMEOUT, sync_names: None }).await, JobEnd::Done);
     assert!(unrelated.try_wait().unwrap().is_none(), "the unrelated process is still running");
     unrelated.kill().unwrap();
+    unrelated.wait().unwrap();
+}
+
+#[tokio::test]
+async fn a_socket_lock_with_a_reused_pid_is_removed_only_if_it_is_this_servers() {
+    let node = Node::primary("a").await;
+    node.signal(libc::SIGKILL);
+    node.postgres.postmaster_exit().await;
+    assert_eq!(node.run(Job::CrashRecovery).await, JobEnd::Done);
+    // A child of the agent never counts as a postmaster, so this is a grandchild. It ends with its input.
+    let mut shell = std::process::Command::new("/bin/sh");
+    shell.args(["-c", "sh -c 'echo $$; date +%s; read _'; true"]).stdin(Stdio::piped()).stdout(Stdio::piped());
+    let mut unrelated = shell.spawn().unwrap();
+    let mut lines = BufReader::new(unrelated.stdout.take().unwrap()).lines().map(Result::unwrap);
+    let (pid, created) = (lines.next().unwrap(), lines.next().unwrap());
+    let lock = node.dir().join(format!(".s.PGSQL.{}.lock", node.config.port));
+    let left = std::fs::read_to_string(&lock).unwrap();
+    let (own, long_ago) = (left.lines().nth(1).unwrap(), "1000000000");
+    let start_with_lock = |data_dir: &str, written: &str| {
+        std::fs::write(&lock, format!("{pid}\n{data_dir}\n{written}\n")).unwrap();
+        node.run(Job::StartPrimary { timeout: TIMEOUT, sync_names: None })
+    };
+
+    // Another server's lock, and one that the process may have written itself.
+    for (data_dir, written) in [("/another/data", long_ago), (own, &created)] {
+        let end = start_with_lock(data_dir, written).await;
+        assert!(matches!(&end, JobEnd::Failed(why) if why.contains(".lock\" already exists")), "{end:?}");
+    }
+    assert_eq!(start_with_lock(own, long_ago).await, JobEnd::Done);
+    assert!(unrelated.try_wait().unwrap().is_none(), "the unrelated process is still running");
     unrelated.wait().unwrap();
 }
 
