@@ -1,4 +1,4 @@
-//! A small HTTP(S) client: one request, one deadline, and unless the caller has a [`Pool`], one connection.
+//! A small HTTP(S) client: each request has a deadline, and unless the caller has a [`Pool`], its own connection.
 //!
 //! A request ends with a response of any status, or with an error that says whether the server may have acted on it.
 //!
