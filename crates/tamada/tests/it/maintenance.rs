@@ -92,6 +92,28 @@ fn a_rolling_restart_raises_and_lowers_limits() {
 }
 
 #[test]
+fn a_rolling_restart_stops_when_the_replica_that_it_waits_for_takes_over() {
+    let cluster = two_members();
+    // `b` streams until its restart, and never again.
+    wait("b streams", || (cluster.status(1)?["replication_state"] == "streaming").then_some(()));
+    cluster.sql(0, "alter role replicator nologin").unwrap();
+    let started_at = || {
+        let status = cluster.status(1).filter(|status| status["state"] == "running")?;
+        status["postmaster_start_time"].as_str().map(str::to_owned)
+    };
+    let before = wait("b runs", started_at);
+    std::thread::scope(|scope| {
+        let rolling = scope.spawn(|| ctl(&cluster, "restart test --rolling --all --force", 1));
+        wait("b has restarted", || started_at().filter(|now| *now != before));
+        assert_contains(&ctl(&cluster, "list", 0), &["is in progress"]);
+        cluster.freeze_agent(0);
+        cluster.kill_postgres(0);
+        assert_contains(&rolling.join().unwrap(), &["Stopped at step 1 of 2: b has replaced a as the leader"]);
+    });
+    assert!(!ctl(&cluster, "list", 0).contains("is in progress"));
+}
+
+#[test]
 fn failures_are_quoted_to_the_caller() {
     let cluster = two_members();
     let restart_fails_with = |quote: &str| {

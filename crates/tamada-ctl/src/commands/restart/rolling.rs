@@ -138,6 +138,11 @@ pub fn undisturbed_leader(named: &NamedCluster) -> Result<&MemberName, String> {
     named.cluster.leader_name().ok_or_else(|| "the cluster has no leader".to_owned())
 }
 
+fn check_not_replaced(now: &NamedCluster, leader: &MemberName) -> Result<(), String> {
+    let successor = now.cluster.leader_name().filter(|name| *name != leader);
+    successor.map_or(Ok(()), |successor| Err(format!("{successor} has replaced {leader} as the leader")))
+}
+
 async fn statuses(ctx: &Context, named: &NamedCluster) -> Result<Statuses, String> {
     let mut statuses = Statuses::new();
     for name in named.cluster.members.keys() {
@@ -206,13 +211,21 @@ async fn wait_for(
     timeout: Duration,
     check: impl Fn(&MemberStatus) -> Result<(), String>,
 ) -> Result<MemberStatus, String> {
-    let poll = async || {
-        Ok(match status::of_running(ctx, named, name).await.and_then(|status| check(&status).map(|()| status)) {
-            Ok(status) => Poll::Done(status),
-            Err(problem) => Poll::Waiting(format!("after {} s, {name} {problem}", timeout.as_secs())),
-        })
-    };
+    let poll =
+        async || Ok(checked_status(ctx, named, name, timeout, &check).await.map_or_else(Poll::Waiting, Poll::Done));
     Follower::new(timeout).until_reported(poll).await
+}
+
+/// One poll of a wait. The error is what the wait reports if it times out.
+async fn checked_status(
+    ctx: &Context,
+    named: &NamedCluster,
+    name: &MemberName,
+    timeout: Duration,
+    check: impl Fn(&MemberStatus) -> Result<(), String>,
+) -> Result<MemberStatus, String> {
+    let status = status::of_running(ctx, named, name).await.and_then(|status| check(&status).map(|()| status));
+    status.map_err(|problem| format!("after {} s, {name} {problem}", timeout.as_secs()))
 }
 
 fn show_plan(ctx: &mut Context, named: &NamedCluster, leader: &MemberName, pending: &Pending, steps: &[Step]) {
@@ -288,13 +301,28 @@ impl Rolling<'_> {
 
     /// The plan holds only for the leader and the configuration that it was made for.
     fn check_unchanged(&self, now: &NamedCluster) -> Result<(), String> {
-        match undisturbed_leader(now)? {
-            leader if leader != self.leader => Err(format!("{leader} has replaced {} as the leader", self.leader)),
-            _ if now.config_in_force() != self.named.config_in_force() => {
-                Err("the dynamic configuration has changed since the plan was made".to_owned())
-            }
-            _ => Ok(()),
+        undisturbed_leader(now)?;
+        check_not_replaced(now, self.leader)?;
+        if now.config_in_force() != self.named.config_in_force() {
+            return Err("the dynamic configuration has changed since the plan was made".to_owned());
         }
+        Ok(())
+    }
+
+    /// Like [`wait_for`], for something that may never happen once another member has replaced `leader`.
+    async fn wait_unless_replaced(
+        &self,
+        ctx: &mut Context,
+        leader: &MemberName,
+        name: &MemberName,
+        check: impl Fn(&MemberStatus) -> Result<(), String>,
+    ) -> Result<MemberStatus, String> {
+        let poll = async |ctx: &mut Context, now: NamedCluster| {
+            check_not_replaced(&now, leader).map_err(Failure::Command)?;
+            let status = checked_status(ctx, self.named, name, self.timeout(), &check).await;
+            Ok(status.map_err(Failure::Command).map_or_else(Poll::Waiting, Poll::Done))
+        };
+        Follower::new(self.timeout()).until(ctx, self.named, poll).await.map_err(reason)
     }
 
     async fn status(&self, ctx: &Context, name: &MemberName) -> Result<MemberStatus, String> {
@@ -372,7 +400,7 @@ impl Rolling<'_> {
         }
     }
 
-    async fn wait_for_replay(&self, ctx: &Context, name: &MemberName) -> Result<(), String> {
+    async fn wait_for_replay(&self, ctx: &mut Context, name: &MemberName) -> Result<(), String> {
         let needed = self.status(ctx, self.leader).await?.replayed().unwrap_or_default();
         let check = |now: &MemberStatus| match now.replayed().unwrap_or_default() {
             replayed if replayed < needed => Err(format!(
@@ -380,25 +408,24 @@ impl Rolling<'_> {
             )),
             _ => Ok(()),
         };
-        wait_for(ctx, self.named, name, self.timeout(), check).await.map(drop)
+        self.wait_unless_replaced(ctx, self.leader, name, check).await.map(drop)
     }
 
     /// Waits until a replica streams again, and has the WAL that the leader has now.
-    async fn wait_for_catch_up(&self, ctx: &Context, name: &MemberName, leader: &MemberName) -> Result<(), String> {
+    async fn wait_for_catch_up(&self, ctx: &mut Context, name: &MemberName, leader: &MemberName) -> Result<(), String> {
         if !streaming_replicas(self.named, leader).any(|replica| replica == name) {
             return Ok(());
         }
-        let needed =
-            wait_for(ctx, self.named, leader, self.timeout(), |_| Ok(())).await?.replayed().unwrap_or_default();
+        let needed = self.wait_unless_replaced(ctx, leader, leader, |_| Ok(())).await?.replayed().unwrap_or_default();
         let check = |now: &MemberStatus| match now.position().unwrap_or_default() {
             _ if !now.is_streaming() => Err("is not streaming".to_owned()),
             position if position < needed => Err(format!("is {} behind {leader}", (needed - position).pretty())),
             _ => Ok(()),
         };
-        wait_for(ctx, self.named, name, self.timeout(), check).await.map(drop)
+        self.wait_unless_replaced(ctx, leader, name, check).await.map(drop)
     }
 
-    async fn wait_for_replicas(&self, ctx: &Context, leader: &MemberName) -> Result<(), String> {
+    async fn wait_for_replicas(&self, ctx: &mut Context, leader: &MemberName) -> Result<(), String> {
         for name in self.before.keys().filter(|name| *name != leader) {
             self.wait_for_catch_up(ctx, name, leader).await?;
         }
