@@ -24,7 +24,7 @@ impl Postgres {
                 .filter(|lock| is_stale(lock, &config.data_dir, &program))
                 .collect();
             for lock in &locks {
-                tracing::info!("removing {}: the server that wrote it no longer runs", lock.display());
+                tracing::info!("removing {}: its pid no longer belongs to the server that wrote it", lock.display());
                 files::remove(lock)?;
             }
             Ok(!locks.is_empty())
