@@ -111,6 +111,13 @@ fn a_rolling_restart_stops_when_the_replica_that_it_waits_for_takes_over() {
         assert_contains(&rolling.join().unwrap(), &["Stopped at step 1 of 2: b has replaced a as the leader"]);
     });
     assert!(!ctl(&cluster, "list", 0).contains("is in progress"));
+
+    wait("b has finished its promotion", || {
+        cluster.log(1).contains("I am (b), the leader with the lock").then_some(())
+    });
+    wait("a's key has expired", || (!ctl(&cluster, "list", 0).contains("| a ")).then_some(()));
+    let output = ctl(&cluster, "restart test --rolling --all --force", 0);
+    assert_contains(&output, &["Warning: a is absent", "Success: every running member was restarted"]);
 }
 
 #[test]
