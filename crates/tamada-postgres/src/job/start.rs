@@ -227,12 +227,12 @@ impl Postgres {
                 "processes of the previous server still hold its shared memory: kill them".to_owned(),
             ));
         }
+        let mut launch = self.launch_command(parameters).await?;
         // An earlier attempt of this job may have committed already; a fence since then must still prevent this one.
         if handle.cancel.is_cancelled() || !handle.cancel.commit() {
             tracing::info!("PostgreSQL start cancelled.");
             return Err(PgError::Cancelled);
         }
-        let mut launch = self.launch_command(parameters).await?;
         if let Some(output) = output {
             launch.args.extend(READABLE_OUTPUT.map(str::to_owned));
             launch.stderr = output.writer().ok();
