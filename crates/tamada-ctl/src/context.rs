@@ -86,6 +86,11 @@ impl Context {
         }
     }
 
+    /// The hint for a cluster that has not done what a command waited for.
+    pub fn see_why(&self, scope: &str) -> String {
+        format!("see: {} why {scope}", self.prog)
+    }
+
     pub fn is_strict(&self) -> bool {
         self.console.report.is_strict
     }

@@ -129,7 +129,7 @@ async fn wait(
     let mut steps = Steps::of(None);
     let stalled =
         format!("The {} is stored, but has made no progress for {} s", action.noun(), PHASE_TIMEOUT.as_secs());
-    let stalled = Failure::Command(stalled).with_hints([format!("see: {} why {}", ctx.prog, before.scope)]);
+    let stalled = Failure::Command(stalled).with_hints([ctx.see_why(&before.scope)]);
     let check = async |ctx: &mut Context, now: NamedCluster| {
         if is_done(&now.cluster, former, action) {
             ctx.console.print(format_args!("{} cluster is successfully {}d", clock::timestamp(), action.verb()));

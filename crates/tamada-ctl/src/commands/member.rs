@@ -140,7 +140,7 @@ async fn wait(
         let Some(what) = awaited(&now) else { return Ok(Poll::Done(now)) };
         line.show(ctx, format!("Waiting for {what}"));
         let failure = Failure::Command(format!("Timed out after {} s waiting for {what}", timeout.as_secs()));
-        Ok(Poll::Waiting(failure.with_hints([format!("see: {} why {}", ctx.prog, now.scope)])))
+        Ok(Poll::Waiting(failure.with_hints([ctx.see_why(&now.scope)])))
     };
     *named = Follower::new(timeout).until(ctx, named, check).await?;
     Ok(())

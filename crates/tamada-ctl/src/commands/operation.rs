@@ -209,7 +209,7 @@ pub async fn until_members_run(ctx: &mut Context, named: &NamedCluster) -> Resul
         print(ctx, &format!("Warning: {}", left_behind(&ctx.prog, &named, name)));
     }
     if let Some(what) = awaited(&named.cluster) {
-        ctx.console.print_failure(format!("The agents still wait for {what}; see: {} why {}", ctx.prog, named.scope));
+        ctx.console.print_failure(format!("The agents still wait for {what}; {}", ctx.see_why(&named.scope)));
     }
     if named.cluster.is_unlocked() { Err(Failure::Reported) } else { Ok(()) }
 }
@@ -245,7 +245,7 @@ fn require_promotable_data(ctx: &Context, named: &NamedCluster) -> Result<(), Fa
     let lost: Vec<MemberName> = cluster.lost_members().map(|(name, _)| name.clone()).collect();
     let absent = if lost.is_empty() { "the member that led last".to_owned() } else { join_names(&lost) };
     Err(Failure::Command(format!("No running member can become the primary: {}", causes.join("; ")))
-        .with_hints([format!("start {absent}; for the other choices, see: {} why {}", ctx.prog, named.scope)]))
+        .with_hints([format!("start {absent}; for the other choices, {}", ctx.see_why(&named.scope))]))
 }
 
 /// `None` unless the member responds with JSON at once.

@@ -331,7 +331,7 @@ pub(crate) fn check_directories(config: &PostgresConfig, parameters: &Parameters
     let pgpass = config.pgpass.parent().filter(|_| config.krbsrvname.is_none());
     let directories = sockets
         .chain(statistics)
-        .map(|directory| config.data_dir.join(directory.trim().trim_matches('"')))
+        .map(|directory| listed_directory(config, directory))
         .filter(|directory| !directory.to_string_lossy().contains("/@"))
         .chain(pgpass.map(Path::to_owned));
     for directory in directories {
@@ -340,6 +340,11 @@ pub(crate) fn check_directories(config: &PostgresConfig, parameters: &Parameters
             .map_err(|error| PgError::file("no permission to write in", &directory)(error.into()))?;
     }
     Ok(())
+}
+
+/// An item of a setting's list of directories may be quoted, and relative to the data directory.
+pub(crate) fn listed_directory(config: &PostgresConfig, item: &str) -> PathBuf {
+    config.data_dir.join(item.trim().trim_matches('"'))
 }
 
 /// Replaces a file atomically. Its permissions follow those of the data directory.

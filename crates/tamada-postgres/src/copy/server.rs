@@ -57,7 +57,7 @@ impl RestoredCopy {
     ) -> Result<WalFilter, PgError> {
         self.stop().await?;
         // After a reboot, another process may have the pid in these files.
-        let socket_lock = self.directory.join(format!(".s.PGSQL.{}.lock", self.own.config().port));
+        let socket_lock = pid_file::socket_lock_path(&self.directory, self.own.config().port);
         self.own
             .files(move |config| files::remove(&socket_lock).and(files::remove(&pid_file::path(&config.data_dir))))
             .await?;

@@ -19,8 +19,8 @@ impl Postgres {
         let removed = self.files(move |config| {
             let locks: Vec<_> = directories
                 .split(',')
-                .map(|directory| config.data_dir.join(directory.trim().trim_matches('"')))
-                .map(|directory| directory.join(format!(".s.PGSQL.{}.lock", config.port)))
+                .map(|directory| files::listed_directory(config, directory))
+                .map(|directory| pid_file::socket_lock_path(&directory, config.port))
                 .filter(|lock| is_stale(lock, &config.data_dir, &program))
                 .collect();
             for lock in &locks {

@@ -38,6 +38,10 @@ pub(crate) fn path(data_dir: &Path) -> PathBuf {
     data_dir.join("postmaster.pid")
 }
 
+pub(crate) fn socket_lock_path(directory: &Path, port: u16) -> PathBuf {
+    directory.join(format!(".s.PGSQL.{port}.lock"))
+}
+
 pub(crate) fn read(data_dir: &Path) -> Option<PidFile> {
     parse(&fs::read_to_string(path(data_dir)).ok()?)
 }

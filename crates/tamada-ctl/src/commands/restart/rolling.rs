@@ -71,7 +71,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let absent =
         Vec::from_iter(whole.cluster.roster_entries().filter(|(name, _)| whole.cluster.member(name).is_none()));
     for (name, _) in &absent {
-        ctx.console.print_error(&format!("Warning: {name} is absent, and is left out; {}", see_why(ctx, &named)));
+        ctx.console.print_error(&format!("Warning: {name} is absent, and is left out; {}", ctx.see_why(&named.scope)));
     }
     let question = format!("Are you sure you want to restart cluster {} in this order?", named.scope);
     selection::confirm(ctx, args, &question, "Aborted restart").await?;
@@ -99,7 +99,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
                  {next_run}",
                 steps.len()
             ))
-            .with_hints([see_why(ctx, &named)])
+            .with_hints([ctx.see_why(&named.scope)])
         })?;
     }
     ctx.if_interrupted = callers_message;
@@ -158,10 +158,6 @@ async fn statuses(ctx: &Context, named: &NamedCluster) -> Result<Statuses, Strin
     Ok(statuses)
 }
 
-fn see_why(ctx: &Context, named: &NamedCluster) -> String {
-    format!("see: {} why {}", ctx.prog, named.scope)
-}
-
 fn refusal(name: &MemberName, response: &Response) -> String {
     let causes: String = warnings(response).map(|cause| format!("\n{cause}")).collect();
     format!("{name} responded with status {}: {}{causes}", response.status, response.text())
@@ -199,7 +195,7 @@ async fn settled_statuses(ctx: &mut Context, named: &NamedCluster) -> Result<Sta
 
 /// An earlier run may have left a replica that runs but does not stream. The next one would end in the same state.
 async fn check_streaming(ctx: &Context, named: &NamedCluster, leader: &MemberName) -> Result<(), String> {
-    let problem = || format!("is not streaming; {}", see_why(ctx, named));
+    let problem = || format!("is not streaming; {}", ctx.see_why(&named.scope));
     for name in streaming_replicas(named, leader) {
         wait_for(ctx, named, name, RECONNECT_TIME, |now| now.is_streaming().then_some(()).ok_or_else(problem)).await?;
     }

@@ -37,7 +37,7 @@ pub fn accepts(goal: &FailoverRequest, leader: &MemberName, cluster: &Cluster) -
 
 /// Waits until a leader runs and no request is about to replace it. Fails unless it is the wanted one.
 pub async fn confirm(ctx: &mut Context, named: &NamedCluster, goal: &FailoverRequest) -> Result<MemberName, Failure> {
-    let hint = format!("see: {} why {}", ctx.prog, named.scope);
+    let hint = ctx.see_why(&named.scope);
     let failure = |cause: &str| Failure::command(cause).with_hints([hint.clone()]);
     let check = async |ctx: &mut Context, NamedCluster { cluster, .. }| {
         ctx.console.report.set("leader", cluster.leader_name().map(MemberName::as_str));
