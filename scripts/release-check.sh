@@ -38,8 +38,9 @@ check() { # NAME COMMAND...
 }
 
 # Builds only once for a commit. In a directory that commits share, cargo would take an earlier commit's build as current.
+# With --git, cargo reads the project's linker flags only if their file is named.
 install_from_git() {
-  cargo install --locked --root "$results/install" --target-dir "$results/build" \
+  cargo install --locked --config .cargo/config.toml --root "$results/install" --target-dir "$results/build" \
     --git "file://$PWD" --rev "$commit" tamada && rm -rf "$results/build" && "$results/install/bin/tamada" --version
 }
 
