@@ -195,6 +195,17 @@ fn describe(processes: &[Activity]) -> Option<String> {
     Some(format!("{first}{program}{others}"))
 }
 
+/// What counts as this process's work, in a step that asks for `work`.
+fn work_of(process: &Activity, work: Work) -> Work {
+    match work {
+        Work::Program if process.purpose().is_some() => Work::Server,
+        // `pg_upgrade` does no I/O while it waits. Its work on a small database shows only in its own few bytes, because
+        // the session and the dump end before a second sample.
+        Work::Server if process.title.contains("/pg_upgrade ") => Work::Program,
+        _ => work,
+    }
+}
+
 impl Watch {
     fn entry<T>(&self, access: impl FnOnce(&mut Entry) -> T) -> T {
         access(lock(&self.state).current.get_mut(&self.id).expect("only the drop removes the entry"))
@@ -223,13 +234,13 @@ impl Watch {
         self.entry(|entry| entry.progressed_at = mono());
     }
 
-    /// Compares the processes with an earlier sample. PostgreSQL's own never count as a [`Work::Program`].
+    /// Compares the processes with an earlier sample.
     pub(crate) fn observe(&mut self, processes: &[Activity], work: Work) {
         let now = mono();
         let mut is_adding_up = false;
         if let Some((at, before)) = &self.sample {
             let has_worked = |process: &Activity| {
-                let work = if work == Work::Program && process.purpose().is_some() { Work::Server } else { work };
+                let work = work_of(process, work);
                 process.has_worked(before.iter().find(|old| old.is_same(process)), now.since(*at), work)
             };
             match processes.iter().any(has_worked) {
@@ -279,4 +290,25 @@ fn titled(pid: i32, parent: i32, title: &str) -> Activity {
     let mut process = Activity::default();
     (process.pid, process.parent, process.title) = (pid, parent, title.to_owned());
     process
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_few_bytes_of_pg_upgrade_are_progress_and_the_polling_of_its_pg_ctl_is_not() {
+        let is_progress = async |reader: usize| {
+            let mut processes =
+                [titled(7, 1, "/opt/pg 18/pg_upgrade --link"), titled(9, 7, "/opt/pg 18/pg_ctl -w -l /pg_upgrade.log")];
+            let mut watch = Watches::default().begin(Wait::Upgrade, Duration::from_secs(60));
+            watch.observe(&processes, Work::Server);
+            tokio::time::sleep(Duration::from_millis(2)).await;
+            processes[reader].read += 100;
+            watch.observe(&processes, Work::Server);
+            watch.entry(|entry| entry.progressed_at > entry.since)
+        };
+        assert!(is_progress(0).await);
+        assert!(!is_progress(1).await);
+    }
 }

@@ -32,7 +32,7 @@ impl Postgres {
         sample: impl Fn() -> S,
     ) -> String {
         let mut watch = self.watch(wait);
-        // A command that handles one WAL file and keeps printing is retrying, and an upgrade's programs poll servers.
+        // A command that handles one WAL file and keeps printing is retrying, and an upgrade's `pg_ctl` polls a server.
         let work =
             if matches!(wait, Wait::Archiver | Wait::KeptWal | Wait::Upgrade) { Work::Server } else { Work::Program };
         while !watch.is_overdue() {
