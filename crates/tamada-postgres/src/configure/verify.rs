@@ -18,7 +18,11 @@ use super::parameters::Parameters;
 use super::pending::Step;
 use super::{controlled, files, recovery};
 use crate::connect::StatementTimeout;
+use crate::process::pid_file::{self, Status};
 use crate::{PgError, Postgres};
+
+/// The result of `statement_timeout`.
+const QUERY_CANCELED: &str = "57014";
 
 const QUERY: &str = "\
 SELECT lower(name), setting, unit, vartype, context, source, boot_val, min_val, max_val FROM pg_settings;
@@ -53,14 +57,18 @@ impl Postgres {
             return self.converge_within(RETRY);
         }
         let config = self.config();
-        match self.query_server_view(&config).await {
+        let result = self.query_server_view(&config).await;
+        let was_interrupted = result.is_err() && self.is_shutting_down().await;
+        match result {
             _ if version() != before => self.converge_within(Duration::ZERO),
+            _ if was_interrupted => self.converge_within(RETRY),
             Ok(view) => {
                 self.report_findings(&config, &view);
                 self.record_last_good(view).await;
             }
             // The probe and the stall checks report a server that does not answer.
             Err(PgError::Rejecting { .. } | PgError::TimedOut(_)) => self.converge_within(SLOW_RETRY),
+            Err(PgError::Refused { sqlstate, .. }) if sqlstate == QUERY_CANCELED => self.converge_within(SLOW_RETRY),
             Err(error) => {
                 let reason =
                     format!("cannot check which configuration is in effect, will retry: {}", error.with_causes());
@@ -71,6 +79,12 @@ impl Postgres {
                 self.converge_within(SLOW_RETRY);
             }
         }
+    }
+
+    /// The agent's state does not show every stop. The postmaster marks its pid file before it ends the sessions.
+    async fn is_shutting_down(&self) -> bool {
+        let file = self.files_quick(|config| Ok(pid_file::read(&config.data_dir))).await;
+        file.is_ok_and(|file| file.is_none_or(|file| file.status == Status::Stopping))
     }
 
     /// Uses a connection of its own: the monitoring connection may be the last one that `pg_hba.conf` has let in.

@@ -156,7 +156,8 @@ fn the_wal_that_a_subscription_has_missed_is_reported_until_it_is_made_again() {
     on_hosts(4, |mut hosts| {
         let first = subscribe(&mut hosts, 15);
         wait("doctor states the limit", || doctor(&hosts, first).find("shop does not wait for the standbys"));
-        assert!(!doctor(&hosts, first).contains("setting-not-applied"));
+        let findings = doctor(&hosts, first);
+        assert!(!findings.contains("setting-not-applied"), "{findings}");
         let (primary, missed) =
             switch_over_and_fail_over(&mut hosts, first, Copied::Logs("shop has a usable copy here"));
         assert_eq!(sql(&hosts, SUBSCRIBER, ROWS), "-1 1 2 4");
