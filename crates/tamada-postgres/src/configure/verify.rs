@@ -21,9 +21,6 @@ use crate::connect::StatementTimeout;
 use crate::process::pid_file::{self, Status};
 use crate::{PgError, Postgres};
 
-/// The result of `statement_timeout`.
-const QUERY_CANCELED: &str = "57014";
-
 const QUERY: &str = "\
 SELECT lower(name), setting, unit, vartype, context, source, boot_val, min_val, max_val FROM pg_settings;
 SELECT lower(name), setting, sourcefile, sourceline, error FROM pg_file_settings
@@ -61,14 +58,13 @@ impl Postgres {
         let was_interrupted = result.is_err() && self.is_shutting_down().await;
         match result {
             _ if version() != before => self.converge_within(Duration::ZERO),
-            _ if was_interrupted => self.converge_within(RETRY),
             Ok(view) => {
                 self.report_findings(&config, &view);
                 self.record_last_good(view).await;
             }
             // The probe and the stall checks report a server that does not answer.
             Err(PgError::Rejecting { .. } | PgError::TimedOut(_)) => self.converge_within(SLOW_RETRY),
-            Err(PgError::Refused { sqlstate, .. }) if sqlstate == QUERY_CANCELED => self.converge_within(SLOW_RETRY),
+            Err(_) if was_interrupted => self.converge_within(SLOW_RETRY),
             Err(error) => {
                 let reason =
                     format!("cannot check which configuration is in effect, will retry: {}", error.with_causes());
@@ -81,7 +77,7 @@ impl Postgres {
         }
     }
 
-    /// The agent's state does not show every stop. The postmaster marks its pid file before it ends the sessions.
+    /// The postmaster marks its pid file before it ends the sessions. A restart or a fence does not set `State::Stopping`.
     async fn is_shutting_down(&self) -> bool {
         let file = self.files_quick(|config| Ok(pid_file::read(&config.data_dir))).await;
         file.is_ok_and(|file| file.is_none_or(|file| file.status == Status::Stopping))

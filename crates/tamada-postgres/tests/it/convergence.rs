@@ -66,25 +66,22 @@ async fn a_pg_hba_that_locks_the_agent_out_can_be_repaired() {
 }
 
 #[tokio::test]
-async fn a_verification_that_a_shutdown_or_a_timeout_ends_is_no_lockout() {
-    for shuts_down in [true, false] {
-        let node = Node::primary("a").await;
-        let locker = node.connect().await;
-        locker.batch_execute("BEGIN; LOCK pg_file_settings").await.unwrap();
-        let round = tokio::spawn(node.postgres.reconfigure(node.config.clone(), false));
-        if shuts_down {
-            let waiting = "SELECT FROM pg_locks WHERE NOT granted";
-            while !round.is_finished() && locker.execute(waiting, &[]).await.unwrap() == 0 {}
-            // A smart shutdown lasts as long as the locker's session.
-            node.signal(libc::SIGTERM);
-            while !round.is_finished() && !node.read("postmaster.pid").contains("stopping") {
-                tokio::time::sleep(Duration::from_millis(10)).await;
-            }
-            locker.batch_execute("SELECT pg_terminate_backend(pid) FROM pg_locks WHERE NOT granted").await.unwrap();
-        }
-        round.await.unwrap();
-        assert_eq!(node.probe().await.pending_configuration, PendingConfiguration::new(), "{shuts_down}");
+async fn a_verification_that_a_shutdown_ends_is_no_lockout() {
+    let node = Node::primary("a").await;
+    let locker = node.connect().await;
+    locker.batch_execute("BEGIN; LOCK pg_file_settings").await.unwrap();
+    let round = tokio::spawn(node.postgres.reconfigure(node.config.clone(), false));
+    while !round.is_finished() && locker.execute("SELECT FROM pg_locks WHERE NOT granted", &[]).await.unwrap() == 0 {
+        tokio::time::sleep(Duration::from_millis(10)).await;
     }
+    // A smart shutdown lasts as long as the locker's session.
+    node.signal(libc::SIGTERM);
+    node.until("the shutdown has begun", |_| node.read("postmaster.pid").contains("stopping")).await;
+    locker.batch_execute("SELECT pg_terminate_backend(pid) FROM pg_locks WHERE NOT granted").await.unwrap();
+    round.await.unwrap();
+    // On a stalled machine, the statement can time out before the shutdown.
+    let pending = node.probe().await.pending_configuration;
+    assert!(pending.values().all(|reason| reason.contains("statement timeout")), "{pending:?}");
 }
 
 #[tokio::test]
