@@ -49,7 +49,9 @@ fn scratch(name: &str) -> PathBuf {
     static COUNT: AtomicU32 = AtomicU32::new(0);
     let count = COUNT.fetch_add(1, Ordering::Relaxed);
     let dir = std::env::temp_dir().join(format!("tamada-it-{}-{count}-{name}", std::process::id()));
-    std::fs::create_dir_all(&dir).unwrap();
+    // A failed test leaves its directory behind, and process IDs are reused.
+    let _ = std::fs::remove_dir_all(&dir);
+    std::fs::create_dir(&dir).unwrap();
     dir
 }
 
