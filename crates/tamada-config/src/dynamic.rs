@@ -3,7 +3,7 @@
 use tamada_model::{Document, PermanentSlot, Settings};
 
 pub use crate::last_valid::{LAST_VALID, Resolved, in_force, resolve};
-use crate::rows::row;
+use crate::rows::{key, row};
 use crate::{check, effective, keys, timing};
 
 /// The settings of a member whose own file overrides nothing, and the warnings about adjusted timeouts. `dcs` is the
@@ -53,6 +53,18 @@ pub fn new_mistakes(before: &Document, after: &Document, dcs: &str) -> Vec<Strin
 pub fn kept_slots(config: &Document) -> Vec<(String, PermanentSlot)> {
     let uses_slots = row!("postgresql.use_slots").flag(config);
     check::permanent_slots(config, &mut Vec::new()).into_iter().filter(|_| uses_slots).collect()
+}
+
+/// Why no member may take a virtual IP.
+pub fn vip_withheld(config: &Document) -> Option<String> {
+    crate::path::text(config, key!("vip_withheld"))
+}
+
+/// `None` if the addresses are withheld already.
+pub fn with_vip_withheld(config: &Document, why: &str) -> Option<Document> {
+    let mut after = config.clone();
+    after.insert(key!("vip_withheld").to_owned(), why.into());
+    vip_withheld(config).is_none().then_some(after)
 }
 
 fn other_warnings(in_force: &Document, dcs: &str) -> Vec<String> {

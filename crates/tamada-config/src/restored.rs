@@ -102,7 +102,7 @@ fn successor(old: &Document, initial: &Document, stanza: &str) -> Document {
         Some(_) => old.clone(),
         None => set_up(old, stanza, None, url(initial).as_ref()),
     };
-    let gone = [key!("pause"), key!("standby_cluster"), key!("backup.pgbackrest.repo")];
+    let gone = [key!("pause"), key!("vip_withheld"), key!("standby_cluster"), key!("backup.pgbackrest.repo")];
     for path in gone.into_iter().chain(["postgresql.recovery_conf.restore_command"]) {
         remove(&mut new, path);
     }

@@ -7,11 +7,26 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tamada_api::client::Client;
-use tamada_model::{Member, MemberName};
+use tamada_model::{Cluster, Member, MemberName};
 use tamada_wire::rest::{MemberStatus, VipStatus};
 
 /// The addresses are advice, so a silent member must not hold up a failover.
 const TIMEOUT: Duration = Duration::from_secs(1);
+
+pub fn give_back_hint(scope: &str) -> String {
+    format!(
+        "if this is the cluster that clients should reach, stop the other one, and run: tamadactl edit-config {scope} \
+         -s vip_withheld=null"
+    )
+}
+
+/// What to do about a leader that is configured with an address, and does not have it.
+pub fn missing_hint(cluster: &Cluster, scope: &str, leader: &str) -> String {
+    match cluster.config.as_ref().and_then(|config| tamada_config::dynamic::vip_withheld(&config.value)) {
+        Some(_) => give_back_hint(scope),
+        None => format!("remove the cause on {leader}, or switch over to a member that can take the address"),
+    }
+}
 
 /// The addresses of each member that has responded. Nothing is concluded about the others.
 pub struct PrimaryAddresses(pub BTreeMap<MemberName, Vec<VipStatus>>);

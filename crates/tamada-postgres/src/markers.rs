@@ -16,6 +16,7 @@
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
 
 use rustix::fs::{AtFlags, Mode, OFlags};
 use rustix::process::{Pid, Signal, kill_process_group};
@@ -55,6 +56,8 @@ pub(crate) enum Marker {
     Events,
     /// The checksum failures that PostgreSQL has counted, as JSON. It stays until the data is replaced.
     ChecksumFailures,
+    /// It is empty, and was modified when this member last saw a leader. It is never erased.
+    LeaderSeen,
 }
 
 impl Marker {
@@ -75,6 +78,7 @@ impl Marker {
             Marker::Tablespaces => "tablespaces",
             Marker::Events => "events",
             Marker::ChecksumFailures => "checksum-failures",
+            Marker::LeaderSeen => "leader-seen",
         }
     }
 }
@@ -101,8 +105,10 @@ impl Markers {
 
     /// A permanent record is a hidden file, so that it is not taken for the remains of a copy.
     fn files(&self, marker: Marker) -> impl Iterator<Item = PathBuf> {
-        let is_hidden =
-            matches!(marker, Marker::Tablespaces | Marker::Events | Marker::BaseConf | Marker::ChecksumFailures);
+        let is_hidden = matches!(
+            marker,
+            Marker::Tablespaces | Marker::Events | Marker::BaseConf | Marker::ChecksumFailures | Marker::LeaderSeen
+        );
         self.paths(marker.suffix()).map(move |path| match path.file_name().filter(|_| is_hidden) {
             Some(name) => path.with_file_name(format!(".{}", name.to_string_lossy())),
             None => path,
@@ -205,6 +211,27 @@ impl crate::Postgres {
         self.data_dir().parent().map(fs::metadata).transpose()?;
         self.0.markers.write_text(Marker::Events, text)
     }
+
+    /// A time in the future counts by its distance: the host's clock has lost its setting.
+    pub fn time_since_leader_seen(&self) -> Option<Duration> {
+        let seen = fs::metadata(self.0.markers.find(Marker::LeaderSeen)?).ok()?.modified().ok()?;
+        Some(wall_time().duration_since(seen).unwrap_or_else(|ahead| ahead.duration()))
+    }
+
+    /// Sets only the file's time, which costs no flush. Like the events, it creates no directory.
+    pub fn note_leader_seen(&self) -> io::Result<()> {
+        match self.0.markers.find(Marker::LeaderSeen) {
+            Some(path) => fs::File::open(path)?.set_modified(wall_time()),
+            None => {
+                self.data_dir().parent().map(fs::metadata).transpose()?;
+                self.0.markers.write_text(Marker::LeaderSeen, "")
+            }
+        }
+    }
+}
+
+fn wall_time() -> SystemTime {
+    SystemTime::UNIX_EPOCH + Duration::from_micros(tamada_net::clock::now().wall.micros().unsigned_abs())
 }
 
 /// Writes the inner marker, but only once the copy has started to write.

@@ -8,15 +8,18 @@
 //!
 //! While the keeper has an address, `clients` lists its connections and resets those of former owners, and `copy` sends
 //! the list to the other members. `programs` follows `primary` too, and moves an address with the operator's commands.
+//! `withhold` stands before all of them, in case the cluster has been replaced.
 
 mod addresses;
 mod clients;
 mod copy;
 pub(crate) mod failure;
+mod outage;
 mod primary;
 mod programs;
 mod replica;
 mod status;
+mod withhold;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -26,14 +29,14 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::{OptionFuture, join};
 use tamada_config::{VipAddress, VipConfig, VipRole};
-use tamada_core::Agent;
+use tamada_core::{Agent, Event};
 use tamada_fence::capabilities;
 use tamada_fence::guard::AddressDeadlines;
 use tamada_model::{DcsConfig, DcsScope};
 use tamada_net::clock;
 use tamada_vip::{Capability, Desired, Keeper, VipError, VirtualIp};
 use tamada_wire::rest::StatusView;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 
 use crate::Context;
 use crate::dcs::Opener;
@@ -44,6 +47,7 @@ use primary::{Facts, Ownership};
 use programs::Programs;
 use replica::{Candidacy, Contender};
 pub use status::VipStatus;
+use withhold::{Gate, Want};
 
 /// A removal takes a millisecond, unless another process holds the kernel's routing lock.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -55,18 +59,21 @@ pub struct Vips {
     clients: Option<Clients>,
     tracked: watch::Sender<BTreeMap<IpAddr, Tracked>>,
     context: Context,
+    events: mpsc::Sender<Event>,
     guard: AddressDeadlines,
     opener: Opener,
     /// As last reloaded.
     dcs: Arc<DcsConfig>,
     scope: DcsScope,
+    /// `None` while no address is configured.
+    gate: Option<Gate>,
     primary: Ownership,
     programs: Programs,
     contenders: BTreeMap<IpAddr, Contender>,
 }
 
 impl Vips {
-    pub fn new(context: &Context, guard: AddressDeadlines, opener: Opener) -> Self {
+    pub fn new(context: &Context, events: &mpsc::Sender<Event>, guard: AddressDeadlines, opener: Opener) -> Self {
         let checked = &context.layers().checked;
         let mut vips = Self {
             config: watch::Sender::default(),
@@ -74,10 +81,12 @@ impl Vips {
             clients: None,
             tracked: watch::Sender::default(),
             context: context.clone(),
+            events: events.clone(),
             guard,
             opener,
             dcs: Arc::new(checked.dcs.clone().without_service()),
             scope: checked.dcs_scope.clone(),
+            gate: None,
             primary: Ownership::default(),
             programs: Programs::start(&context.runner),
             contenders: BTreeMap::new(),
@@ -159,6 +168,7 @@ impl Vips {
     pub fn update(&mut self, agent: &Agent, is_stale: bool) {
         let config = self.config.borrow();
         if config.addresses.is_empty() && config.programs.is_none() {
+            self.gate = None;
             self.primary.forget();
             self.programs.set_lease(None);
             return;
@@ -170,23 +180,40 @@ impl Vips {
         }
         let facts = Facts::of(&report, agent.state().lease);
         let desired = self.primary.decide(&facts, now.mono);
+        let (addresses, view) = (self.addresses.borrow().clone(), StatusView::new(&report, now.mono));
+        let has = |vip: &VirtualIp| addresses.as_ref().is_some_and(|addresses| addresses.is_present(vip));
+        let qualifies = |role: VipRole| match role {
+            VipRole::Replica { max_lag } => {
+                !view.is_locked() && tamada_api::server::is_healthy_replica(&view, max_lag, is_stale)
+            }
+            VipRole::Primary => false,
+        };
+        let owns = matches!(desired.at(now.mono), Desired::Own { .. });
+        let want = if owns {
+            Want::OfPrimary { is_held: config.addresses.iter().any(|it| it.role == VipRole::Primary && has(&it.vip)) }
+        } else if config.addresses.iter().any(|address| qualifies(address.role)) {
+            Want::OfReplica
+        } else {
+            Want::Nothing
+        };
+        let gate = self.gate.get_or_insert_with(|| Gate::start(&self.context, &self.events));
+        let may_take = gate.admits(want, &config, &report, now.mono);
+        // Not a release: the keeper of a restarted agent may not have reported yet that this host has the address.
+        let desired = if owns && !may_take { Desired::Unknown } else { desired };
         // Unlike an address on an interface, a command needs a running lease in a pause too.
-        let owns = matches!(desired, Desired::Own { .. });
-        self.programs.set_lease(facts.lease.filter(|lease| owns && now.mono < lease.fence_at()));
-        let Some(addresses) = self.addresses.borrow().clone() else { return };
-        let view = StatusView::new(&report, now.mono);
+        self.programs.set_lease(facts.lease.filter(|lease| owns && may_take && now.mono < lease.fence_at()));
+        let Some(addresses) = &addresses else { return };
         for VipAddress { vip, role } in &config.addresses {
-            let VipRole::Replica { max_lag } = *role else {
+            if *role == VipRole::Primary {
                 addresses.set(vip, desired);
                 continue;
-            };
+            }
             if report.postgres.is_none() {
                 continue;
             }
-            let healthy = !view.is_locked() && tamada_api::server::is_healthy_replica(&view, max_lag, is_stale);
             let candidacy = Candidacy {
                 vip: vip.clone(),
-                healthy,
+                healthy: qualifies(*role) && (may_take || has(vip)),
                 timeouts: agent.settings().dcs_timeouts(),
                 dcs: self.dcs.clone(),
             };

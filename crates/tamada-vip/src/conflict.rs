@@ -20,8 +20,9 @@ const ADVERTISEMENT: u8 = 136;
 
 type Mac = [u8; 6];
 
-/// The MAC addresses of the other hosts that answer for `vip`. `all` has this host's virtual IPs. It blocks.
-pub fn other_holders(vip: &VirtualIp, all: &[IpAddr]) -> Result<Vec<String>, VipError> {
+/// The MAC addresses of the other hosts that answer for `vip`, and for none of `except`. `all` has this host's virtual
+/// IPs. It blocks.
+pub fn other_holders(vip: &VirtualIp, all: &[IpAddr], except: &[IpAddr]) -> Result<Vec<String>, VipError> {
     let failed = |error| VipError::from_io(&error, Capability::NetRaw);
     tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(failed)?.block_on(async {
         let interface = look_up(vip.interface()).await?;
@@ -30,8 +31,10 @@ pub fn other_holders(vip: &VirtualIp, all: &[IpAddr]) -> Result<Vec<String>, Vip
         // An ARP proxy, or another interface of this host, answers for this host's own address too.
         let mut addresses = interface.addresses.iter().map(|assigned| assigned.net.addr());
         let own = addresses.find(|ip| ip.is_ipv4() == vip.ip().is_ipv4() && !all.contains(ip));
-        if let Some(own) = own.filter(|_| !holders.is_empty()) {
-            holders = &holders - &ask(own, interface.index, mac).await.map_err(failed)?;
+        for known in own.iter().chain(except).collect::<BTreeSet<_>>() {
+            if !holders.is_empty() {
+                holders = &holders - &ask(*known, interface.index, mac).await.map_err(failed)?;
+            }
         }
         Ok(holders.iter().map(|mac| mac.map(|byte| format!("{byte:02x}")).join(":")).collect())
     })

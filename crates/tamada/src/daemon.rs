@@ -218,7 +218,7 @@ fn start_executor(
     guard.set_mode(checked.settings.guard);
     let watchdog = Watchdog::start(events.clone(), &checked.watchdog, &checked.settings, context.runner.clone())
         .map_err(FatalError::new)?;
-    let vips = Vips::new(&context, guard.addresses(), Opener::new(&checked.dcs, embedded.as_ref()));
+    let vips = Vips::new(&context, &events, guard.addresses(), Opener::new(&checked.dcs, embedded.as_ref()));
     let pgbouncers = PgBouncers::start(tamada_pgbouncer::Inputs {
         name: checked.me.name.clone(),
         dcs: store.clone(),

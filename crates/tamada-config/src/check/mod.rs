@@ -177,7 +177,7 @@ fn check_with(
         notify: notify::notify(&effective),
         backup_schedule: backup_schedule(&dynamic_in_force),
         pgbouncer: pgbouncer::pgbouncer(&effective, &dynamic_in_force, &mut warnings),
-        vip: vip::vip(local, &effective, &postgres, &mut warnings),
+        vip: vip::vip(local, &effective, &dynamic_in_force, &postgres, &mut warnings),
         me,
         settings,
         postgres,

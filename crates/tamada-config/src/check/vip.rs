@@ -29,6 +29,8 @@ pub struct VipConfig {
     pub addresses: Vec<VipAddress>,
     pub announcements: Announcements,
     pub programs: Option<VipPrograms>,
+    /// Why no member may take an address.
+    pub withheld: Option<String>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -73,6 +75,7 @@ pub fn errors(local: &LocalConfig, effective: &Document) -> Vec<ValidationError>
 pub fn vip(
     local: &LocalConfig,
     effective: &Document,
+    dynamic: &Document,
     postgres: &PostgresConfig,
     warnings: &mut Vec<String>,
 ) -> VipConfig {
@@ -90,6 +93,7 @@ pub fn vip(
     warnings
         .extend(addresses.iter().filter_map(|address| listen_warning(address.vip.ip(), &postgres.listen_addresses)));
     VipConfig {
+        withheld: crate::dynamic::vip_withheld(dynamic),
         addresses,
         announcements: Announcements { count, pause },
         programs: programs(local, effective, postgres),

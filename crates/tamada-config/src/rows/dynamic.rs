@@ -87,6 +87,9 @@ pub(super) const ROWS: &[Row] = table![
     dynamic("pause", Kind::Truthy).default("false"),
     /// The cluster is a [copy](../operate/drills.md) without background workers. A change needs a restart of PostgreSQL.
     dynamic("isolated", Kind::Bool).default("false"),
+    /// Why no member takes a virtual IP. The leader sets it if the cluster [may have been
+    /// replaced](../operate/virtual-ip.md#after-a-long-outage), and you remove it.
+    dynamic("vip_withheld", Kind::Text),
     /// The [PgBouncers of application hosts](../operate/pgbouncer.md), as `name: host:port`. Set by `tamadactl pooler`.
     dynamic("poolers", Kind::Map).default("{}"),
     /// Time for which a member's replication slot is kept after its member key has expired.

@@ -153,11 +153,11 @@ fn completed(mut why: MemberWhy, survey: &Survey) -> MemberWhy {
         why.hint = Some(Diagnosis::dcs_hint(Some(survey.dcs_kind.status_command())));
     }
     let is_leader = survey.cluster().and_then(Cluster::leader_name).is_some_and(|leader| leader.as_str() == why.name);
-    if is_leader && !survey.missing_addresses.is_empty() {
+    if let Some(cluster) = survey.cluster().filter(|_| is_leader && !survey.missing_addresses.is_empty()) {
         let missing = survey.missing_addresses.iter();
         let missing = missing.map(|(ip, cause)| format!("the leader does not have the virtual IP {ip}: {cause}"));
         missing.for_each(|cause| append(&mut why.cause, &cause));
-        let hint = format!("remove the cause on {}, or switch over to a member that can take the address", why.name);
+        let hint = crate::vip::missing_hint(cluster, &survey.scope, &why.name);
         append(&mut why.hint, &hint);
     }
     if is_leader && let Some(lost) = survey.store.as_ref().and_then(lost_voters::cause) {

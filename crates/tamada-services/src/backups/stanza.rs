@@ -12,7 +12,7 @@ use std::time::Duration;
 use serde_json::json;
 use tamada_config::Layers;
 use tamada_dcs::{AuxiliaryKey, Dcs, WriteResult};
-use tamada_model::{Cluster, Lsn, MemberName, Mono, Report, SystemId, Timeline, Versioned};
+use tamada_model::{Cluster, Lsn, MemberName, Mono, Report, State, SystemId, Timeline, Versioned};
 use tamada_net::clock;
 use tamada_net::clock::Deadline;
 use tamada_postgres::{PgError, Postgres, RecordReader};
@@ -30,7 +30,8 @@ const POLL: Duration = Duration::from_secs(20);
 const FAST_POLL: Duration = Duration::from_secs(3);
 /// An owner has several polls to answer, and one of an older release has `archive_timeout` to archive a segment.
 const OWNER_TIMEOUT: Duration = Duration::from_secs(90);
-/// A new leader's first moments belong to its clients.
+/// A new leader's first moments belong to its clients. One whose server is still to start does not wait: it should know
+/// of a successor before it takes the virtual IP.
 const FIRST_DELAY: Duration = Duration::from_secs(1);
 
 struct Keeper {
@@ -137,11 +138,12 @@ impl Keeper {
             tracing::debug!("cannot give up the claim on the stanza: {}", error.with_causes());
         }
         let (has_claim, subject) = (self.own(&repository).is_some(), (repository, system));
-        let Some(mut duty) = is_on_duty(report, cluster, has_claim).then(|| Duty::resume(self.duty.take(), subject))
-        else {
-            self.duty = None;
+        let former = self.duty.take();
+        if !is_on_duty(report, cluster, has_claim) {
             return;
-        };
+        }
+        let delay = if report.state == State::Running { FIRST_DELAY } else { Duration::ZERO };
+        let mut duty = Duty::resume(former, subject, delay);
         let history = history(report, cluster);
         let has_changed = duty.inputs.as_ref().is_some_and(|(old_layers, old_history, old_known)| {
             !Arc::ptr_eq(old_layers, layers) || history.is_some() && *old_history != history || *old_known != self.known
@@ -290,9 +292,9 @@ impl Keeper {
 }
 
 impl Duty {
-    fn resume(former: Option<Self>, subject: (String, SystemId)) -> Self {
+    fn resume(former: Option<Self>, subject: (String, SystemId), delay: Duration) -> Self {
         former.filter(|duty| duty.subject == subject).unwrap_or_else(|| {
-            let (reader, due) = (RecordReader::default(), Deadline::after(FIRST_DELAY));
+            let (reader, due) = (RecordReader::default(), Deadline::after(delay));
             Self { subject, reader, due, inputs: None, waiting: None, failures: 0 }
         })
     }

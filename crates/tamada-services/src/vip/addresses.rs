@@ -55,6 +55,11 @@ impl Addresses {
         &self.keeper
     }
 
+    /// As of the keeper's last attempt.
+    pub fn is_present(&self, vip: &VirtualIp) -> bool {
+        self.keeper.status().borrow().iter().any(|status| status.present && status.vip.ip() == vip.ip())
+    }
+
     pub fn set(&self, vip: &VirtualIp, desired: Desired) {
         let mut entries = locked(&self.entries);
         let before = entries.insert(key(vip), Entry { vip: vip.clone(), desired, configured: true });

@@ -63,6 +63,15 @@ impl VipStatus {
     }
 
     fn entries(&self) -> Vec<Entry> {
+        let mut entries = self.configured_entries();
+        if let Some(why) = &self.config.borrow().withheld {
+            let absent = entries.iter_mut().filter(|entry| !entry.is_up);
+            absent.for_each(|entry| entry.error = Some(format!("it is withheld, because {why}")));
+        }
+        entries
+    }
+
+    fn configured_entries(&self) -> Vec<Entry> {
         let entry = |(role, Status { vip, present, error, .. }): (VipRole, Status)| Entry {
             address: vip.to_string(),
             ip: Some(vip.ip()),
@@ -182,7 +191,7 @@ impl VipStatus {
     async fn conflict(&self, vip: VirtualIp, threads: &ThreadLimit) -> Option<Problem> {
         let all: Vec<_> = self.list().iter().map(|(_, status)| status.vip.ip()).collect();
         let (ip, probed) = (vip.ip(), vip.clone());
-        let holders = threads.run(PROBE_TIMEOUT, move || other_holders(&probed, &all)).await;
+        let holders = threads.run(PROBE_TIMEOUT, move || other_holders(&probed, &all, &[])).await;
         match holders.unwrap_or_else(|error| Err(VipError::System(error.to_string()))) {
             // It may have moved meanwhile.
             _ if !self.owned().contains(&vip) => None,
@@ -191,7 +200,8 @@ impl VipStatus {
                 Code::VipDuplicate,
                 format!("its virtual IP {ip} is also on the host with the MAC address {}", holders.join(" and ")),
                 &format!(
-                    "clients may reach the wrong server; start the agent on that host, or run there: ip address del {vip} dev INTERFACE"
+                    "clients may reach the wrong server; if that host is a member, start its agent; if it belongs to \
+                     another cluster, stop that one; otherwise run there: ip address del {vip} dev INTERFACE"
                 ),
             )),
             Err(error) => Some(Problem::new(

@@ -7,6 +7,7 @@ mod keeper;
 mod owners;
 mod programs;
 mod recipes;
+mod replaced;
 
 use std::fs;
 use std::process::Command;

@@ -6,7 +6,7 @@ use tamada_model::PeerResponse;
 use crate::doctor::checks::Input;
 use crate::doctor::finding::{Code, Findings, Status};
 use crate::doctor::observe::MemberFacts;
-use crate::vip::PrimaryAddresses;
+use crate::vip::{PrimaryAddresses, missing_hint};
 
 /// Returns where the addresses are, as the start of the message of a passed check.
 pub fn compare(input: &Input<'_>, findings: &mut Findings) -> String {
@@ -74,10 +74,7 @@ fn locate(input: &Input<'_>, addresses: &PrimaryAddresses, findings: &mut Findin
                         addresses.key(ip)
                     ),
                 ),
-                None => (
-                    "have",
-                    format!("remove the cause on {leader}, or switch over to a member that can take the address"),
-                ),
+                None => ("have", missing_hint(&input.cluster.keys, input.scope, leader.as_str())),
             };
             let message = format!("the leader {leader} does not {verb} the virtual IP {ip}{elsewhere}: {cause}");
             findings.add(Status::Critical, Code::VipMissing, message).on(leader.as_str()).hint(hint);

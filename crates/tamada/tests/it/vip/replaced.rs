@@ -1,0 +1,59 @@
+//! A cluster that returns after a long outage leaves its addresses to another host, and a living one does not.
+
+use std::fs;
+use std::time::SystemTime;
+
+use super::{READER, V4, V6, cluster_of, start, wait_until_served};
+use crate::cluster::{SHORT_TTL, TestCluster, wait};
+use crate::dcs::DcsKind;
+use crate::testbed::namespaces::with_machines;
+
+fn switch_over(cluster: &TestCluster) -> usize {
+    let leader = cluster.wait_for_cluster(1);
+    assert_eq!(cluster.start_switchover(leader, 1 - leader).recv().unwrap().unwrap().0, 200);
+    assert_eq!(cluster.wait_for_cluster(1), 1 - leader);
+    1 - leader
+}
+
+#[test]
+fn only_a_long_outage_lets_another_host_keep_the_address() {
+    with_machines(|| {
+        let (mut cluster, owners, first) = cluster_of(DcsKind::Etcd, 2, SHORT_TTL);
+        owners.wait_for(V4, Some(first));
+        let seen = [0, 1].map(|member| {
+            let data_dir = cluster.data_dir(member);
+            data_dir.with_file_name(format!(".{}.leader-seen", data_dir.file_name().unwrap().display()))
+        });
+        wait("both have seen the leader", || seen.iter().all(|file| file.exists()).then_some(()));
+        for member in [1 - first, first] {
+            assert_eq!(cluster.stop(member), Some(0));
+            fs::File::open(&seen[member]).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
+        }
+        let addresses = [V4, V6, READER];
+        addresses.iter().for_each(|ip| owners.wait_for(ip, None));
+        let removals = addresses.map(|ip| owners.removals(ip));
+
+        cluster.client_machine().ip(format!("address add {V4}/24 dev net"));
+        (0..2).for_each(|member| start(&mut cluster, member));
+        let is_explained = |command: &str| {
+            let output = cluster.ctl(0, &[command]).0;
+            (output.contains("no member (") && output.contains("-s vip_withheld=null")).then_some(())
+        };
+        wait("why has the cause and the command", || is_explained("why"));
+
+        // Neither the other host's silence nor another leader ends that.
+        cluster.client_machine().ip(format!("address del {V4}/24 dev net"));
+        let leader = switch_over(&cluster);
+        wait("the next leader withholds them", || cluster.log(leader).find("withholds its virtual IPs"));
+        wait("doctor has the cause and the command", || is_explained("doctor"));
+        addresses.iter().for_each(|ip| owners.wait_for(ip, None));
+        assert_eq!(addresses.map(|ip| owners.removals(ip)), removals);
+
+        assert_eq!(cluster.ctl(0, &["edit-config", "--force", "-s", "vip_withheld=null"]).1, Some(0));
+        for (ip, member) in [(V4, leader), (V6, leader), (READER, 1 - leader)] {
+            wait_until_served(&cluster, ip, member);
+        }
+        cluster.client_machine().ip(format!("address add {V4}/24 dev net"));
+        owners.wait_for(V4, Some(switch_over(&cluster)));
+    });
+}
