@@ -11,6 +11,7 @@ mod last_transaction;
 pub mod manifest;
 mod records;
 pub(crate) mod s3_error;
+mod stop_file;
 pub mod tail;
 mod trial;
 
@@ -56,6 +57,8 @@ pub struct PgBackRest {
     markers: Markers,
     files: FileOps,
     connector: Connector,
+    /// The name of the stanza that needs no stop file when its configuration is written.
+    admitted: Guarded<Option<String>>,
     data: Guarded<DataState>,
     history: Guarded<ClusterHistory>,
     turns: Arc<Turns>,
@@ -88,6 +91,7 @@ impl PgBackRest {
             markers: markers.clone(),
             files: files.clone(),
             connector: connector.clone(),
+            admitted: Guarded::default(),
             data: data.clone(),
             history: history.clone(),
             turns: Arc::default(),
@@ -104,7 +108,8 @@ impl PgBackRest {
             tool.config = Some(managed.config_file());
         }
         let (config, data, history) = (Guarded::new(Arc::new(config)), Guarded::default(), Guarded::default());
-        Self::new(&config, &self.tools, &self.markers, &self.files, &self.connector, &data, &history)
+        let source = Self::new(&config, &self.tools, &self.markers, &self.files, &self.connector, &data, &history);
+        Self { admitted: Guarded::new(source.stanza_in_force()), ..source }
     }
 
     /// Whether both use the same stanza in the same `backup.repository`.

@@ -48,7 +48,7 @@ impl Ownership {
         };
         Some(one_line(&match rival.is_successor {
             true => format!("a cluster from this one's backups{leader} has taken the stanza {stanza} over; {effect}"),
-            false => format!("another cluster{leader} was found running with the stanza {stanza}; {effect}"),
+            false => format!("another cluster{leader} uses the stanza {stanza}; {effect}"),
         }))
     }
 

@@ -127,8 +127,8 @@ impl AgentHandle for ChannelHandle {
     }
 
     fn try_repository(&self, request: TrialRequest) -> Pin<Box<dyn Future<Output = TrialResponse> + Send>> {
-        let diagnostics = self.diagnostics.clone();
-        Box::pin(async move { diagnostics.try_repository(request).await })
+        let (diagnostics, report) = (self.diagnostics.clone(), self.report());
+        Box::pin(async move { diagnostics.try_repository(request, &report).await })
     }
 
     fn events(&self, request: EventsRequest) -> Pin<Box<dyn Future<Output = Option<serde_json::Value>> + Send>> {

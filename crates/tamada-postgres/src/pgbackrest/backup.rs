@@ -38,7 +38,9 @@ impl PgBackRest {
             }
         };
         tracing::info!("running pgbackrest {verb} for the stanza {}", repository.config.stanza);
-        repository.run(&[verb]).await.map(|_| Vec::new()).map_err(explain)
+        let done =
+            if verb == "stanza-create" { self.create_stanza(&repository).await } else { repository.run(&[verb]).await };
+        done.map(|_| Vec::new()).map_err(explain)
     }
 
     /// Expires nothing. The checkpoint is a fast one, because the wait for a spread one looks like a hung repository.

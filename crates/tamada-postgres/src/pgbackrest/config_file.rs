@@ -6,14 +6,17 @@
 use std::collections::BTreeMap;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
 use super::PgBackRest;
+use super::stop_file::StopFile;
 use crate::address::{self, Protocol};
 use crate::{PgError, supervisor};
 use tamada_model::{ManagedRepository, PgBackRestConfig, PostgresConfig};
 use tamada_pg_client::{dsn, passfile};
+use tamada_process::disk::Turn;
 
 pub(super) const SERVICE: &str = "pgbackrest";
 const HEADER: &str = "# Written by Tamada, which overwrites any edit. Set backup.pgbackrest.options instead.\n";
@@ -53,25 +56,52 @@ impl PgBackRest {
         let _ = self.files.watched(move || fs::remove_dir_all(directory)).await;
     }
 
-    /// A thread that hangs keeps its turn, and each reads the configuration only when it has the turn.
     pub(super) async fn write_files(&self, proposed: Option<PostgresConfig>) -> Result<(), PgError> {
+        self.config_turn().await?.run(TIMEOUT, self.config_writer(proposed)).await?.map(drop)
+    }
+
+    /// A thread that hangs keeps its turn.
+    pub(super) async fn config_turn(&self) -> Result<Turn, PgError> {
         let turn = self.files.disk.pgbackrest_config.turn();
-        let turn = tokio::time::timeout(TIMEOUT, turn).await.map_err(|_| PgError::TimedOut(TIMEOUT))?;
-        let (in_force, connector) = (self.config.clone(), self.connector.clone());
-        let write = move || {
+        tokio::time::timeout(TIMEOUT, turn).await.map_err(|_| PgError::TimedOut(TIMEOUT))
+    }
+
+    /// The work reads the configuration only when it has the turn, and returns what it has written.
+    ///
+    /// Every way into another stanza passes through here, so this is where that stanza is closed.
+    pub(super) fn config_writer(
+        &self,
+        proposed: Option<PostgresConfig>,
+    ) -> impl FnOnce() -> Result<Arc<PostgresConfig>, PgError> + Send + use<> {
+        let (in_force, connector, admitted) = (self.config.clone(), self.connector.clone(), self.admitted.clone());
+        move || {
+            let is_trial = proposed.is_some();
             let config = proposed.map_or_else(|| in_force.get(), Into::into);
-            let Some((tool, repository)) = config.pgbackrest.as_ref().zip(managed(&config)) else { return Ok(()) };
+            let Some((tool, repository)) = config.pgbackrest.as_ref().zip(managed(&config)) else { return Ok(config) };
             let (host, port) = connector.local_address(Protocol::Sql);
             let text = section("global", &global_options(repository))?
                 + &section("global:archive-get", &archive_get_options(repository))?
                 + &section(&tool.stanza, &stanza_options(&config, port))?;
             let service = section(SERVICE, &login(&config, &host.to_string(), port))?;
             create_private(&repository.directory).map_err(PgError::file("creating", &repository.directory))?;
+            let is_admitted = is_trial || admitted.get() == Some(tool.repository_name());
+            let is_same = || fs::read_to_string(repository.config_file()).is_ok_and(|old| place(&old) == place(&text));
+            if let Some(stop) = StopFile::of(tool).filter(|_| !is_admitted && !is_same()) {
+                admitted.set(None);
+                stop.mark_unchecked()?;
+            }
             write_changed(&service_file(repository), &service)?;
-            write_changed(&repository.config_file(), &text)
-        };
-        turn.run(TIMEOUT, write).await?
+            write_changed(&repository.config_file(), &text)?;
+            Ok(config)
+        }
     }
+}
+
+/// The lines of a configuration that say which stanza in which repository it leads to.
+fn place(text: &str) -> Vec<&str> {
+    let starts = ["repo1-type=", "repo1-path=", "repo1-s3-bucket=", "repo1-s3-endpoint="];
+    let stanza = text.lines().rfind(|line| line.starts_with('['));
+    text.lines().filter(|line| starts.iter().any(|start| line.starts_with(start))).chain(stanza).collect()
 }
 
 /// The parent may be `/tmp`, where another user could have prepared the directory.

@@ -1,24 +1,21 @@
-//! Reads and writes the clusters' records in a stanza, and keeps this member from writing anything else to it.
+//! Reads and writes the clusters' records in a stanza.
 //!
 //! A record is archived like a timeline history file. pgBackRest therefore encrypts it, writes it to every repository,
 //! and removes it with the stanza.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::fs;
 use std::time::Duration;
-use std::{fs, io};
 
 use serde_json::Value;
-use tamada_model::{Lsn, PgBackRestConfig, SystemId, Timeline};
+use tamada_model::{Lsn, SystemId, Timeline};
 
-use super::{PgBackRest, managed};
+use super::{PgBackRest, Repository, managed};
 use crate::PgError;
 
 const PREFIX: &str = "tamada-";
 const SUFFIX: &str = ".json";
 const DISK_TIMEOUT: Duration = Duration::from_secs(5);
-/// Tells the agent's stop file from the empty one of `pgbackrest stop`.
-const STOP_TEXT: &str = "Written by Tamada, because another cluster may own this stanza in";
 
 /// What has been read of one stanza, so that a check without news is a single listing.
 #[derive(Default)]
@@ -28,12 +25,12 @@ pub struct RecordReader {
     files: BTreeMap<String, RecordFile>,
 }
 
-struct RecordFile {
+pub(super) struct RecordFile {
     /// Its size and its time, in whole seconds.
     entry: Value,
     /// It was read again after a listing with the same entry, so no write within that second was missed.
     is_settled: bool,
-    text: String,
+    pub text: String,
 }
 
 impl PgBackRest {
@@ -55,18 +52,7 @@ impl PgBackRest {
             }
         };
         repository.config.repo = Some(repo);
-        let (listing, mut files) = (repository.json(&["repo-ls", &directory]).await?, BTreeMap::new());
-        let entries = listing.as_object().into_iter().flatten();
-        for (name, entry) in entries.filter(|(name, _)| name.starts_with(PREFIX) && name.ends_with(SUFFIX)) {
-            let file = match reader.files.remove(name).filter(|known| known.entry == *entry) {
-                Some(known) if known.is_settled => known,
-                known => {
-                    let text = repository.run(&["repo-get", &format!("{directory}/{name}")]).await?;
-                    RecordFile { entry: entry.clone(), is_settled: known.is_some(), text }
-                }
-            };
-            files.insert(name.clone(), file);
-        }
+        let files = read_files(&repository, &directory, std::mem::take(&mut reader.files)).await?;
         // A stanza that was deleted and created again may have another directory.
         *reader = RecordReader { place: (!files.is_empty()).then_some((repo, directory)), files };
         Ok(reader.files.values().map(|file| file.text.clone()).collect())
@@ -109,38 +95,25 @@ impl PgBackRest {
     pub async fn archive_ends(&self) -> Result<BTreeSet<(Timeline, Lsn)>, PgError> {
         Ok(self.catalog_without_tails().await?.wal.iter().map(|run| (run.timeline, run.end)).collect())
     }
-
-    /// Makes pgBackRest refuse `archive-push`, `backup` and `expire` on this host, or allows them again; `None` leaves
-    /// that as it is for the present repository. Returns whether they are refused.
-    ///
-    /// An operator's own configuration is left alone: its lock directory is shared with jobs that the agent does not know.
-    pub async fn withhold_stanza(&self, wanted: Option<bool>) -> Result<bool, PgError> {
-        let Some((path, text)) = self.config.get().pgbackrest.as_ref().and_then(stop_file) else { return Ok(false) };
-        if wanted == Some(true) {
-            self.write_config().await?;
-        }
-        let converge = move || {
-            let found = match fs::read_to_string(&path) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
-                read => read.map_err(PgError::file("reading", &path))?,
-            };
-            let is_withheld = wanted.unwrap_or(found == text);
-            if is_withheld && found != text {
-                let directory = path.parent().map_or(Ok(()), fs::create_dir_all);
-                let written = directory.and_then(|()| tamada_net::file::replace(&path, text.as_bytes(), 0o600));
-                written.map_err(PgError::file("writing", &path))?;
-            } else if !is_withheld && found.starts_with(STOP_TEXT) {
-                fs::remove_file(&path).map_err(PgError::file("removing", &path))?;
-            }
-            Ok(is_withheld)
-        };
-        self.files.disk.records.run(DISK_TIMEOUT, converge).await?
-    }
 }
 
-/// The path of pgBackRest's stop file, and the agent's text for it.
-fn stop_file(tool: &PgBackRestConfig) -> Option<(PathBuf, String)> {
-    let managed = tool.managed.as_ref()?;
-    let locks = managed.options.get("lock-path").map_or_else(|| managed.directory.clone(), |path| path.expose().into());
-    Some((locks.join(format!("{}.stop", tool.stanza)), format!("{STOP_TEXT} {}\n", managed.url)))
+/// The records in a directory of the archive. Those in `known` are read again only if they may have changed.
+pub(super) async fn read_files(
+    repository: &Repository,
+    directory: &str,
+    mut known: BTreeMap<String, RecordFile>,
+) -> Result<BTreeMap<String, RecordFile>, PgError> {
+    let (listing, mut files) = (repository.json(&["repo-ls", directory]).await?, BTreeMap::new());
+    let entries = listing.as_object().into_iter().flatten();
+    for (name, entry) in entries.filter(|(name, _)| name.starts_with(PREFIX) && name.ends_with(SUFFIX)) {
+        let file = match known.remove(name).filter(|known| known.entry == *entry) {
+            Some(known) if known.is_settled => known,
+            known => {
+                let text = repository.run(&["repo-get", &format!("{directory}/{name}")]).await?;
+                RecordFile { entry: entry.clone(), is_settled: known.is_some(), text }
+            }
+        };
+        files.insert(name.clone(), file);
+    }
+    Ok(files)
 }

@@ -4,10 +4,11 @@
 //! repository's, its mark. That also shows that pgBackRest knows this PostgreSQL version, and on the primary that it
 //! can log in. Members that find each other's marks share the repository.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use super::{PgBackRest, Repository, config_file, info};
+use super::{PgBackRest, Repository, config_file, info, records};
 use crate::connect::StatementTimeout;
 use crate::supervisor::conf_path;
 use crate::{PgError, Postgres};
@@ -72,7 +73,12 @@ pub enum TrialError {
     )]
     OtherCluster { stanza: String, theirs: SystemId },
     #[error(
-        "this cluster is a copy, and the stanza {0} exists, so it may be production's\nHint: choose another repository, or \
+        "the stanza {stanza} belongs to {owner}, which has this one's system ID\nHint: choose another repository, or set \
+         another backup.pgbackrest.stanza"
+    )]
+    Owned { stanza: String, owner: String },
+    #[error(
+        "this cluster is a copy, and the stanza {0} has no recorded owner, so it may be production's\nHint: choose another repository, or \
          set another backup.pgbackrest.stanza"
     )]
     MayBeOriginals(String),
@@ -134,12 +140,14 @@ impl PgBackRest {
         Ok(TrialResult { repository_host: repository_host(&help), ..TrialResult::default() })
     }
 
-    /// Works on the repository of `proposed`, with files of its own.
+    /// Works on the repository of `proposed`, with files of its own. `other_owner` names the cluster that the
+    /// records in a stanza show to own it, unless that is this one.
     pub async fn try_repository(
         &self,
         server: &Postgres,
         mut proposed: PostgresConfig,
         action: TrialAction,
+        other_owner: impl FnOnce(&[String]) -> Option<String>,
     ) -> Result<TrialResult, TrialError> {
         let deadline = Deadline::after(TIMEOUT);
         let _turn = deadline.limit(self.turns.trial.lock()).await.ok_or(TrialError::TimedOut)?;
@@ -169,10 +177,19 @@ impl PgBackRest {
             check_place(&managed, &proposed.data_dir, deadline).await?;
             let (listing, stanza) = (repository.json(&["info", IO_TIMEOUT]).await?, &repository.config.stanza);
             if !info::lacks_stanza(&listing) {
-                self.require_own_stanza(stanza.clone(), info::parse(&listing, stanza)?.catalog.system_id)?;
+                let mut found = info::parse(&listing, stanza)?;
+                self.require_own_stanza(stanza.clone(), found.catalog.system_id)?;
                 // A copy has its original's system ID.
-                if proposed.is_isolated && super::place(&proposed) != super::place(&self.config.get()) {
-                    return Err(TrialError::MayBeOriginals(stanza.clone()));
+                if super::place(&proposed) != super::place(&self.config.get()) {
+                    let directory = found.archives.pop().unwrap_or_default();
+                    let files = records::read_files(&repository, &directory, BTreeMap::new()).await?;
+                    let texts: Vec<_> = files.into_values().map(|file| file.text).collect();
+                    if let Some(owner) = other_owner(&texts) {
+                        return Err(TrialError::Owned { stanza: stanza.clone(), owner });
+                    }
+                    if texts.is_empty() && proposed.is_isolated {
+                        return Err(TrialError::MayBeOriginals(stanza.clone()));
+                    }
                 }
             }
             let path = format!("--repo1-path={}/{marks}/{mark}", managed.url.path.trim_end_matches('/'));

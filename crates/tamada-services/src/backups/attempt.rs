@@ -198,6 +198,10 @@ impl Work {
             Ok(backups) => backups,
             Err(error) => return Ok(End::NoStanza(self.outcome(Some(error)))),
         };
+        // The leader is about to find out who owns it.
+        if repository.is_stanza_unchecked().await? {
+            return Ok(End::Postponed { seconds: 1 });
+        }
         if request.stanza_only {
             return Ok(End::StanzaReady);
         }

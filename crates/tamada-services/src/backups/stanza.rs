@@ -23,7 +23,7 @@ use tokio::sync::watch;
 
 use crate::Context;
 use crate::service::{Input, Round, Service};
-use rules::Wait;
+use rules::{Owner, Wait};
 
 const POLL: Duration = Duration::from_secs(20);
 /// While the cluster asks for the stanza, or something has failed for the first time.
@@ -44,10 +44,18 @@ struct Keeper {
     /// It outlasts a key that was lost, or rewritten by an older agent.
     known: Option<Ownership>,
     /// What was last asked of pgBackRest for which repository, and when that is to be checked again.
-    applied: Option<(String, Option<bool>, Deadline)>,
+    applied: Option<(Access, Deadline)>,
     /// Why that has failed, as of the first attempt.
     apply_problem: Option<String>,
     duty: Option<Duty>,
+}
+
+#[derive(PartialEq)]
+struct Access {
+    repository: String,
+    withheld: Option<bool>,
+    /// It is settled that the members may write to a stanza that is new to them.
+    is_admitted: bool,
 }
 
 /// The state of the member that reads and writes the repository.
@@ -86,9 +94,27 @@ fn is_on_duty(report: &Report, cluster: &Cluster, has_claim: bool) -> bool {
 }
 
 fn history(report: &Report, cluster: &Cluster) -> Option<History> {
-    let facts = report.postgres.as_ref().filter(|facts| facts.probe.live().is_some_and(|live| live.is_primary()))?;
+    let data = report.postgres.as_ref()?.data.present()?;
     // The member key follows a promotion a moment later than the probe.
-    facts.data.present()?.lineage(cluster.member(&report.name)?.timeline?).as_ref().map(History::from)
+    data.lineage(cluster.member(&report.name)?.timeline?).as_ref().map(History::from)
+}
+
+fn writers(cluster: &Cluster) -> BTreeSet<String> {
+    cluster.hosts_by_member().iter().map(|(name, host)| writer(name, host)).collect()
+}
+
+fn parse(texts: &[String]) -> Vec<ClusterRecord> {
+    texts.iter().filter_map(|text| serde_json::from_str(text).ok()).collect()
+}
+
+/// For the trial of a new stanza: the other cluster that owns it. A standby cluster may share its source's.
+pub(crate) fn other_owner(report: &Report, records: &[String]) -> Option<String> {
+    let cluster = report.cluster.as_ref().filter(|_| !report.is_standby_cluster)?;
+    let (records, id) = (parse(records), BackupTasks::of(cluster).ownership.map(|own| own.id));
+    match rules::owner(&records, id.as_deref(), &writers(cluster), history(report, cluster).as_ref())? {
+        Owner::Other(owner) => Some(one_line(&format!("the cluster {}, led by {}", owner.cluster, owner.leader))),
+        Owner::This(_) | Owner::Unrecorded => None,
+    }
 }
 
 impl Service for Keeper {
@@ -130,7 +156,7 @@ impl Keeper {
         }
         // Until the cluster exists, its bootstrap decides.
         let Some(system) = cluster.system_id() else { return };
-        self.apply(&repository).await;
+        self.apply(&repository, report).await;
         if report.is_standby_cluster
             && report.is_locked(clock::now().mono)
             && let Err(error) = self.give_up_claim(layers).await
@@ -144,7 +170,8 @@ impl Keeper {
         }
         let delay = if report.state == State::Running { FIRST_DELAY } else { Duration::ZERO };
         let mut duty = Duty::resume(former, subject, delay);
-        let history = history(report, cluster);
+        let live = report.postgres.as_ref().and_then(|facts| facts.probe.live());
+        let history = live.filter(|live| live.is_primary()).and_then(|_| history(report, cluster));
         let has_changed = duty.inputs.as_ref().is_some_and(|(old_layers, old_history, old_known)| {
             !Arc::ptr_eq(old_layers, layers) || history.is_some() && *old_history != history || *old_known != self.known
         });
@@ -167,19 +194,24 @@ impl Keeper {
         self.known.as_ref().filter(|known| known.repository == repository)
     }
 
-    /// Makes pgBackRest on this host refuse to write while the stanza is withheld.
-    async fn apply(&mut self, repository: &str) {
-        let wanted = self.own(repository).map(|own| own.withheld);
-        let is_same = |(name, applied, _): &(String, Option<bool>, Deadline)| name == repository && *applied == wanted;
-        if self.applied.as_ref().filter(|last| is_same(last)).is_some_and(|(.., due)| !due.has_passed()) {
+    /// Makes pgBackRest on this host refuse to write while the stanza is withheld, or new and not checked yet.
+    async fn apply(&mut self, repository: &str, report: &Report) {
+        let (own, pgbackrest) = (self.own(repository), self.postgres.pgbackrest());
+        let is_admitted =
+            report.is_standby_cluster || own.is_some_and(|own| !own.withheld && (own.term > 0 || own.rival.is_some()));
+        let access = Access { repository: repository.to_owned(), withheld: own.map(|own| own.withheld), is_admitted };
+        if self.applied.as_ref().is_some_and(|(last, due)| *last == access && !due.has_passed()) {
             return;
         }
-        let result = self.postgres.pgbackrest().withhold_stanza(wanted).await;
+        let mut result = pgbackrest.withhold_stanza(access.withheld).await.map(drop);
+        if is_admitted && result.is_ok() {
+            result = pgbackrest.admit_stanza(repository).await;
+        }
         let problem =
             |error: &PgError| format!("cannot set whether pgBackRest may write to the stanza: {}", error.with_causes());
         self.apply_problem = result.as_ref().err().map(|error| self.apply_problem.take().unwrap_or(problem(error)));
         let due = Deadline::after(if result.is_ok() { POLL } else { FAST_POLL });
-        self.applied = Some((repository.to_owned(), wanted, due));
+        self.applied = Some((access, due));
     }
 
     async fn check(
@@ -191,17 +223,21 @@ impl Keeper {
         history: Option<History>,
     ) -> Result<(), PgError> {
         let (repository, system) = duty.subject.clone();
-        let own = match self.own(&repository) {
+        self.require_in_force(&repository)?;
+        let before = match self.own(&repository) {
             Some(own) => own.clone(),
             None => self.newcomer(&repository).await?,
         };
         // Stored before the repository is read, so that no other member archives meanwhile.
+        self.store(before.clone(), layers).await?;
+        let members = writers(cluster);
+        let Some(own) = self.enter(before.clone(), system, &members, history.as_ref()).await? else { return Ok(()) };
         self.store(own.clone(), layers).await?;
         let texts = self.postgres.pgbackrest().read_records(&mut duty.reader, Some(system)).await;
         // The owner may have been unable to answer too, so its time begins again.
         let texts = texts.inspect_err(|_| duty.waiting = None)?;
-        let records: Vec<ClusterRecord> = texts.iter().filter_map(|text| serde_json::from_str(text).ok()).collect();
-        let members = cluster.hosts_by_member().iter().map(|(name, host)| writer(name, host)).collect();
+        self.require_in_force(&repository)?;
+        let records = parse(&texts);
         let Some(own) = rules::recognize(own, &records, &members, history.as_ref()) else { return Ok(()) };
         let (mut published, others): (Vec<_>, Vec<_>) = records.into_iter().partition(|record| record.id == own.id);
         let published = published.pop();
@@ -213,7 +249,7 @@ impl Keeper {
             self.postgres.pgbackrest().withhold_stanza(Some(true)).await?;
         }
         self.store(next.clone(), layers).await?;
-        log_change(&own, &next, &report.scope, duty.inputs.is_none());
+        log_change(&before, &next, &report.scope, duty.inputs.is_none());
         let record = record(&next, &others, layers, history.or_else(|| published.as_ref()?.history.clone()), report);
         let is_current = published.is_some_and(|old| ClusterRecord { written_at: record.written_at, ..old } == record);
         let mut written = Ok(());
@@ -223,7 +259,7 @@ impl Keeper {
         let lasting = written.as_ref().err().filter(|_| duty.failures > 0);
         next.record_error = lasting.map(|error| next.record_error.take().unwrap_or(one_line(&error.with_causes())));
         self.store(next.clone(), layers).await?;
-        self.apply(&repository).await;
+        self.apply(&repository, report).await;
         if own.withheld && !next.withheld {
             // After failures the archiver rests for a minute, unless a segment is completed.
             let postgres = self.postgres.clone();
@@ -231,6 +267,41 @@ impl Keeper {
             tokio::spawn(async move { postgres.archive_current_wal().await.map(drop) });
         }
         written
+    }
+
+    /// What is read from one stanza must not decide about another.
+    fn require_in_force(&self, repository: &str) -> Result<(), PgError> {
+        match self.postgres.pgbackrest().stanza_in_force().as_deref() == Some(repository) {
+            true => Ok(()),
+            false => Err(PgError::Misconfigured("the stanza is being changed".to_owned())),
+        }
+    }
+
+    /// Finds out who owns a stanza that is new to the cluster. Any other claim stays. `None` until the history is known.
+    async fn enter(
+        &self,
+        own: Ownership,
+        system: SystemId,
+        members: &BTreeSet<String>,
+        history: Option<&History>,
+    ) -> Result<Option<Ownership>, PgError> {
+        let pgbackrest = self.postgres.pgbackrest();
+        if own.term > 0 || own.withheld || !pgbackrest.is_stanza_unchecked().await? {
+            return Ok(Some(own));
+        }
+        // The cluster's own record may be from before a major upgrade.
+        let records = parse(&pgbackrest.read_records(&mut RecordReader::default(), None).await?);
+        let Some(owner) = rules::owner(&records, Some(own.id.as_str()), members, history) else { return Ok(None) };
+        let has_wal = match owner {
+            Owner::This(_) => true,
+            Owner::Other(_) | Owner::Unrecorded => {
+                // A stanza with another system ID stays closed, and the backup tasks say why.
+                pgbackrest.read_records(&mut RecordReader::default(), Some(system)).await?;
+                !pgbackrest.archive_ends().await?.is_empty()
+            }
+        };
+        self.require_in_force(&own.repository)?;
+        Ok(Some(rules::enter(own, &owner, has_wal)))
     }
 
     /// Only the host that has restored the data knows of the restore. It tells the others before they can have a copy,
@@ -359,7 +430,7 @@ fn log_change(before: &Ownership, after: &Ownership, scope: &str, is_first_check
         None if before.withheld && !after.withheld => {
             tracing::info!("this cluster owns the stanza now; archiving begins")
         }
-        None if after.withheld && is_first_check => tracing::info!(
+        None if after.withheld && (is_first_check || !before.withheld) => tracing::info!(
             "archiving waits for about {} s, to see whether another cluster still uses the stanza",
             OWNER_TIMEOUT.as_secs()
         ),

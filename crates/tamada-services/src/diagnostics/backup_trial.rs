@@ -2,11 +2,12 @@
 
 use tamada_config::secrets::{Name, Sealed};
 use tamada_config::{Layers, backup_repository, check_running, format_errors};
-use tamada_model::RepositoryUrlError;
+use tamada_model::{Report, RepositoryUrlError};
 use tamada_postgres::{TrialAction, TrialError, TrialResult};
 use tamada_wire::backup_trial::{TrialRequest, TrialResponse, TrialStep};
 
 use super::Collector;
+use crate::backups::stanza;
 
 #[derive(Debug, thiserror::Error)]
 enum Refusal {
@@ -21,12 +22,19 @@ enum Refusal {
 }
 
 impl Collector {
-    pub async fn try_repository(&self, request: TrialRequest) -> TrialResponse {
+    pub async fn try_repository(&self, request: TrialRequest, report: &Report) -> TrialResponse {
         let layers = self.layers.borrow().clone();
-        self.run_trial(&layers, request).await.unwrap_or_else(|why| TrialResponse::Failed { reason: why.to_string() })
+        self.run_trial(&layers, request, report)
+            .await
+            .unwrap_or_else(|why| TrialResponse::Failed { reason: why.to_string() })
     }
 
-    async fn run_trial(&self, layers: &Layers, request: TrialRequest) -> Result<TrialResponse, Refusal> {
+    async fn run_trial(
+        &self,
+        layers: &Layers,
+        request: TrialRequest,
+        report: &Report,
+    ) -> Result<TrialResponse, Refusal> {
         let Layers { local, dynamic, checked } = layers;
         let url = request.repository.as_deref().map(str::parse).transpose()?;
         let (server, pgbackrest) = (&self.postgres, self.postgres.pgbackrest());
@@ -44,13 +52,14 @@ impl Collector {
         let proposed = proposed.map_err(|errors| Refusal::Invalid(format_errors(&errors)))?.postgres;
         let config_file =
             proposed.pgbackrest.as_ref().and_then(|tool| Some(tool.config.as_ref()?.display().to_string()));
+        let owner = |records: &[String]| stanza::other_owner(report, records);
         if request.step == TrialStep::ListStanzas {
-            let listed = Box::pin(pgbackrest.try_repository(server, proposed, TrialAction::ListStanzas)).await?;
+            let listed = Box::pin(pgbackrest.try_repository(server, proposed, TrialAction::ListStanzas, owner)).await?;
             return Ok(TrialResponse::Stanzas { names: listed.stanzas });
         }
         let action = request.mark.map_or(TrialAction::RemoveMarks, TrialAction::LeaveMark);
         let TrialResult { marks, needs_restart, repository_host, .. } = match url {
-            Some(_) => Box::pin(pgbackrest.try_repository(server, proposed, action)).await?,
+            Some(_) => Box::pin(pgbackrest.try_repository(server, proposed, action, owner)).await?,
             None => Box::pin(pgbackrest.try_own_repository(server)).await?,
         };
         Ok(TrialResponse::Passed { marks, config_file, needs_restart, repository_host })

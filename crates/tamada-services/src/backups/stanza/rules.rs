@@ -36,6 +36,46 @@ pub fn recognize(
     Some(if is_own { Ownership { id: owner.id.clone(), term: owner.term, ..own } } else { own })
 }
 
+/// Whose a stanza is that is new to the cluster.
+#[derive(PartialEq, Debug)]
+pub enum Owner<'r> {
+    Unrecorded,
+    /// The cluster has used the stanza before, or the repository was moved.
+    This(&'r ClusterRecord),
+    Other(&'r ClusterRecord),
+}
+
+/// A cluster that has lost its `id` knows its record as in [`recognize`]. `None` until the `history` is known.
+pub fn owner<'r>(
+    records: &'r [ClusterRecord],
+    id: Option<&str>,
+    members: &BTreeSet<String>,
+    history: Option<&History>,
+) -> Option<Owner<'r>> {
+    let Some(owner) = ClusterRecord::owner(records) else { return Some(Owner::Unrecorded) };
+    let is_own = match owner.history.as_ref().filter(|_| members.contains(&owner.leader)) {
+        _ if id == Some(owner.id.as_str()) => true,
+        Some(theirs) => continues(history?, theirs),
+        None => false,
+    };
+    Some(if is_own { Owner::This(owner) } else { Owner::Other(owner) })
+}
+
+/// The claim on a stanza that is new to the cluster. Only a restore is meant to replace an owner, so one that is silent
+/// is a rival too. A stanza with WAL and without a record may be an older agent's, which [`next`] finds out.
+pub fn enter(own: Ownership, owner: &Owner<'_>, has_wal: bool) -> Ownership {
+    match *owner {
+        Owner::Unrecorded => Ownership { withheld: has_wal, ..own },
+        Owner::This(record) => Ownership { id: record.id.clone(), term: record.term, ..own },
+        Owner::Other(record) => Ownership { withheld: true, rival: Some(rival(Some(record), false)), ..own },
+    }
+}
+
+fn rival(owner: Option<&ClusterRecord>, is_successor: bool) -> Rival {
+    let timeline = owner.and_then(|owner| Some(owner.history.as_ref()?.timeline));
+    Rival { is_successor, leader: owner.map(|owner| owner.leader.clone()), timeline }
+}
+
 fn continues(later: &History, earlier: &History) -> bool {
     let rest = later.ancestors.strip_prefix(&earlier.ancestors[..]);
     rest.is_some_and(|rest| rest.first().map_or(later.timeline, |(timeline, _)| *timeline) == earlier.timeline)
@@ -43,10 +83,7 @@ fn continues(later: &History, earlier: &History) -> bool {
 
 pub fn next(own: &Ownership, others: &[ClusterRecord], wait: Wait) -> Ownership {
     let (owner, own) = (ClusterRecord::owner(others), own.clone());
-    let rival = |is_successor| {
-        let timeline = owner.and_then(|owner| Some(owner.history.as_ref()?.timeline));
-        Some(Rival { is_successor, leader: owner.map(|owner| owner.leader.clone()), timeline })
-    };
+    let rival = |is_successor| Some(rival(owner, is_successor));
     let taken = || {
         let term = owner.map_or(FIRST_TERM, |owner| owner.term).saturating_add(1);
         Ownership { term, withheld: false, rival: None, take_over: false, ..own.clone() }
@@ -145,6 +182,32 @@ mod tests {
         assert_eq!(id(own(1, false), &[on("successor", 2, &[1, 2, 23])]), "m");
         assert_eq!(id(own(2, false), &[on("m", 2, &[1, 2, 3]), on("original", 3, &[1, 2])]), "m");
         assert_eq!(id(own(1, false), &[ClusterRecord { leader: "other site".to_owned(), ..on("a", 2, &[1]) }]), "m");
+    }
+
+    #[test]
+    fn a_cluster_that_moves_enters_only_an_unused_stanza_or_its_own() {
+        let members = BTreeSet::from(["db1".to_owned()]);
+        let ours = History { timeline: 22, ancestors: vec![(1, "0/1".to_owned())] };
+        let on = |timeline, leader: &str| {
+            let history = Some(History { timeline, ancestors: Vec::new() });
+            [ClusterRecord { history, leader: leader.to_owned(), ..record("a", 3, &[]) }]
+        };
+        let entered = |records: &[ClusterRecord], has_wal, wait| {
+            let claim = enter(own(0, false), &owner(records, Some("m"), &members, Some(&ours)).unwrap(), has_wal);
+            let others: Vec<_> = records.iter().filter(|record| record.id != claim.id).cloned().collect();
+            after(&claim, &others, wait)
+        };
+        assert_eq!(entered(&[], false, Wait::Running), (1, false, None));
+        assert_eq!(entered(&[record("m", 3, &[])], true, Wait::Running), (3, false, None));
+        assert_eq!(entered(&on(1, "db1"), true, Wait::Running), (3, false, None), "it has lost its ID");
+        assert_eq!(owner(&on(1, "db1"), None, &members, None), None);
+
+        let conflict = (0, true, Some(false));
+        assert_eq!(entered(&on(1, "production"), true, Wait::Over), conflict, "production is down");
+        assert_eq!(entered(&on(2, "db1"), true, Wait::Over), conflict, "the same addresses, and another history");
+        assert_eq!(entered(&[record("m", 1, &[]), record("successor", 2, &[])], true, Wait::Over), conflict);
+        assert_eq!(entered(&[], true, Wait::Running), (0, true, None));
+        assert_eq!(entered(&[], true, Wait::ArchiveGrew), conflict, "an owner that writes no record");
     }
 
     #[test]

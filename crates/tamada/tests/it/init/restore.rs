@@ -49,6 +49,25 @@ fn password(hosts: &Hosts, host: usize) -> String {
     hosts.succeeds(host, "tamadactl password show superuser")
 }
 
+/// The copy on host 1 is no longer isolated, and gets production's settings.
+fn stays_out_of_productions_stanza(hosts: &Hosts, repo: &str) {
+    sql(hosts, 1, "alter subscription s disable");
+    hosts.succeeds(1, "tamadactl edit-config --force -s isolated=null -p archive_mode=on -p archive_command=null");
+    let settings = format!("{{backup: {{repository: {repo}, pgbackrest: {{stanza: main}}}}}}");
+    let refusal = hosts.run(1, &format!("echo '{settings}' >main.yml; tamadactl apply main.yml")).unwrap_err();
+    assert!(refusal.contains("belongs to the cluster main, led by db1"), "{refusal}");
+
+    // This way has no trial.
+    hosts.succeeds(1, "tamadactl edit-config --force --apply main.yml");
+    shows(hosts, 1, "tamadactl list", "archive_mode");
+    hosts.succeeds(1, "tamadactl restart staging --force");
+    shows(hosts, 1, "tamadactl doctor", "stanza-conflict");
+    let segment = sql(hosts, 1, "select pg_walfile_name(pg_switch_wal())");
+    wait("pgBackRest refuses the WAL", || hosts.cluster.log(1).find("stop file exists"));
+    let timeline = &segment[..8];
+    assert_eq!(hosts.succeeds(0, &format!("find {repo} -name '{timeline}*'")), "");
+}
+
 #[test]
 fn a_drill_leaves_the_backups_alone_even_with_the_wrong_command() {
     on_hosts(2, |mut hosts| {
@@ -90,8 +109,9 @@ fn a_drill_leaves_the_backups_alone_even_with_the_wrong_command() {
         assert!(!doctor.contains("CRITICAL"), "{doctor}");
         assert!(hosts.cluster.log(0).contains("logical replication apply worker"));
         assert!(!hosts.cluster.log(1).contains("logical replication apply worker"));
-        destroy(&mut hosts, 1);
         assert_eq!(hosts.succeeds(0, &files), before);
+        stays_out_of_productions_stanza(&hosts, &repo);
+        destroy(&mut hosts, 1);
 
         // The command for a real recovery, while production runs and writes nothing.
         hosts.succeeds(1, &format!("tamada init --name main stg=10.0.0.2 --backup-repo {repo} --restore"));
@@ -131,7 +151,7 @@ fn a_drill_leaves_the_backups_alone_even_with_the_wrong_command() {
         wait("the kept WAL is gone", || (!std::path::Path::new(&kept).exists()).then_some(()));
         hosts.wait_for_replicas(1, 0);
         let refusal = hosts.run(1, &format!("tamadactl backups setup --force --repo {repo}")).unwrap_err();
-        assert!(refusal.contains("may be production's"), "{refusal}");
+        assert!(refusal.contains("belongs to the cluster main, led by db1"), "{refusal}");
         let without_records = |list: &str| list.lines().filter(|it| !it.contains("tamada-")).collect::<String>();
         assert_eq!(without_records(&hosts.succeeds(0, &files)), without_records(&before));
         wait_until_healthy_alone(&hosts, 0);
