@@ -2,8 +2,10 @@
 //!
 //! Chance rarely makes two operations meet, so a [step](steps) holds one at a [stage](stages), and then begins others or
 //! switches a host off. The [`plan`] has a step for every pair, and deals the steps out to lives. Each life has a new
-//! [`cluster`], whose [`clients`] write throughout, and each step ends with the same [`checks`].
+//! [`cluster`], whose [`clients`] write throughout, and each step ends with the same [`checks`]. A few further lives
+//! consist of [`accidents`].
 
+mod accidents;
 mod checks;
 mod clients;
 mod cluster;
@@ -43,7 +45,7 @@ fn a_few_operations_meet() {
     let script = "three backup+switchover reinit+rotate+hba pitr:target+remove+upgrade+switchover+abortpitr";
     with_hosts(|| {
         let script: Script = script.parse().unwrap();
-        let mut life = Life::begin(script.layout);
+        let mut life = Life::begin(&script);
         for step in &script.steps {
             assert_eq!(life.take(step, 1).missed, None);
         }
@@ -88,6 +90,7 @@ struct Counts {
     refusals: usize,
     losses: usize,
     absences: usize,
+    accidents: usize,
 }
 
 impl Counts {
@@ -100,14 +103,16 @@ impl Counts {
             }
             Step::Loss(..) => self.losses += 1,
             Step::Absence(_) => self.absences += 1,
+            Step::Accident(_) => self.accidents += 1,
         }
     }
 }
 
 impl fmt::Display for Counts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { pairs, refusals, losses, absences } = self;
-        write!(f, "{pairs} pairs, {refusals} refusals, {losses} lost hosts or commands, {absences} absences")
+        let Self { pairs, refusals, losses, absences, accidents } = self;
+        write!(f, "{pairs} pairs, {refusals} refusals, {losses} lost hosts or commands, {absences} absences, ")?;
+        write!(f, "{accidents} accidents or restores")
     }
 }
 
@@ -135,7 +140,7 @@ impl Run {
         let next = || self.state().queue.pop_front();
         while let Some((script, attempt)) = next() {
             self.state().lives += 1;
-            match caught(|| Life::begin(script.layout)) {
+            match caught(|| Life::begin(&script)) {
                 Ok(life) => self.live(life, &script, attempt),
                 Err(error) => {
                     self.fail(&script, &format!("the cluster did not start: {error}"));

@@ -41,7 +41,7 @@ pub fn mentions(text: &str, name: &str) -> bool {
     text.split(|it: char| !it.is_alphanumeric()).any(|word| word == name)
 }
 
-fn require(holds: bool, otherwise: impl FnOnce() -> String) -> Result<(), String> {
+pub fn require(holds: bool, otherwise: impl FnOnce() -> String) -> Result<(), String> {
     if holds { Ok(()) } else { Err(otherwise()) }
 }
 
@@ -50,7 +50,7 @@ impl Life {
     pub fn until<T>(&self, what: &str, mut check: impl FnMut() -> Result<T, String>) -> T {
         let mut objection = String::new();
         let found = poll_for(LIMIT, || {
-            let mut running = (0..self.layout.names().len()).filter(|host| !self.off.contains(host));
+            let mut running = (0..self.names.len()).filter(|host| !self.off.contains(host));
             let exited = running.find(|host| self.has_exited(*host) && !self.scene.leaving.contains(host));
             assert_eq!(exited.map(|host| self.name(host)), None, "this agent has exited");
             let began = clock();
@@ -69,12 +69,16 @@ impl Life {
     }
 
     fn running(&self) -> impl Iterator<Item = usize> {
-        (0..self.layout.databases()).filter(|host| !self.off.contains(host))
+        self.databases.clone().filter(|host| !self.off.contains(host))
     }
 
     fn primary(&self) -> Result<usize, String> {
+        self.primary_among(self.running())
+    }
+
+    pub fn primary_among(&self, hosts: impl IntoIterator<Item = usize>) -> Result<usize, String> {
         let is_primary = |host: &usize| self.query(*host, "select pg_is_in_recovery()").is_some_and(|it| it == ["f"]);
-        self.running().find(is_primary).ok_or_else(|| "there is no primary".to_owned())
+        hosts.into_iter().find(is_primary).ok_or_else(|| "there is no primary".to_owned())
     }
 
     pub fn on_primary(&self, sql: &str) -> Vec<String> {
@@ -222,26 +226,37 @@ impl Life {
         (self.consumed_since, self.has_lost_slot) = (None, true);
     }
 
-    fn check_rows(&self) {
-        let (kept, discarded) = {
+    pub fn rows_on(&self, host: usize) -> Result<BTreeSet<u32>, String> {
+        let ids = self.query(host, "table rows").ok_or("the query fails")?;
+        Ok(ids.iter().map(|id| id.parse().expect("a number")).collect())
+    }
+
+    /// A server's `rows` include those that are `due`, and none that was discarded or that the primary lacks.
+    pub fn compare_rows(&self, host: usize, rows: &BTreeSet<u32>, due: &BTreeSet<u32>) -> Result<(), String> {
+        let of_primary = self.until("the primary's rows are read", || self.rows_on(self.primary()?));
+        let (lost, own) = (due.difference(rows).count(), rows.difference(&of_primary).count());
+        let back = self.clients.record().discarded().intersection(rows).count();
+        require(lost + back + own == 0, || {
+            let name = self.name(host);
+            format!(
+                "{name} lacks {lost} acknowledged rows, and has {back} discarded ones and {own} that the primary lacks"
+            )
+        })
+    }
+
+    pub fn check_rows(&self) {
+        let kept = {
             let record = self.clients.record();
             assert_eq!(record.two_primaries(), None, "the first has accepted a write after the second");
-            (record.kept_since(None), record.discarded())
+            record.kept_since(None)
         };
-        let compare = |host: usize, ids: Vec<String>| {
-            let rows: BTreeSet<u32> = ids.iter().map(|id| id.parse().expect("a number")).collect();
-            let (lost, back) = (kept.difference(&rows).count(), discarded.intersection(&rows).count());
-            require(lost + back == 0, || {
-                format!("{} lacks {lost} acknowledged rows, and has {back} discarded ones", self.name(host))
-            })
-        };
-        let (primary, ids) = self.until("the rows are read", || {
+        let (primary, rows) = self.until("the rows are read", || {
             let primary = self.primary()?;
-            Ok((primary, self.query(primary, "table rows").ok_or("the query fails")?))
+            Ok((primary, self.rows_on(primary)?))
         });
-        compare(primary, ids).unwrap_or_else(|difference| panic!("{difference}"));
+        self.compare_rows(primary, &rows, &kept).unwrap_or_else(|difference| panic!("{difference}"));
         for host in self.serving() {
-            self.until("the members agree", || compare(host, self.query(host, "table rows").ok_or("the query fails")?));
+            self.until("the members agree", || self.compare_rows(host, &self.rows_on(host)?, &kept));
         }
     }
 

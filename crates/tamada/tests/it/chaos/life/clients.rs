@@ -17,8 +17,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An acknowledged row.
 pub struct Row {
-    id: u32,
-    sent_at: Instant,
+    pub id: u32,
+    pub sent_at: Instant,
     /// The newest row of `marks` that the write has seen. A recovery to that mark or an earlier one discards it.
     pub mark: u32,
     pub system: String,
@@ -38,6 +38,17 @@ pub struct Record {
 impl Record {
     pub fn has_written_since(&self, since: Instant) -> bool {
         self.rows.last().is_some_and(|row| row.sent_at >= since)
+    }
+
+    /// For rows that a step has written itself, in a life without a recovery or a rollback.
+    pub fn add(&mut self, ids: impl Iterator<Item = u32>) {
+        let sent_at = clock();
+        self.rows.extend(ids.map(|id| Row { id, sent_at, mark: 0, system: String::new(), is_discarded: false }));
+    }
+
+    /// For rows that may or may not have survived.
+    pub fn forget(&mut self, is_unknown: impl Fn(&Row) -> bool) {
+        self.rows.retain(|row| !is_unknown(row));
     }
 
     pub fn discard(&mut self, is_discarded: impl Fn(&Row) -> bool) {

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::Write as _;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -12,18 +13,20 @@ use tokio_postgres::config::TargetSessionAttrs;
 
 use super::clients::{self, Clients};
 use super::gate::Gate;
+use super::plan::Script;
 use super::steps::Scene;
 use crate::chaos::session::{Session, Target};
 use crate::cluster::{pg_bin, wait};
 use crate::init::hosts::Hosts;
 use crate::init::pooler;
-use crate::processes::sharing_network_with;
+use crate::processes::{TestProcess, sharing_network_with};
 use crate::testbed::pgbouncer::Client;
 
 pub const TTL: Duration = Duration::from_secs(10);
 const PORT: u16 = 5432;
 /// The application host of [`Layout::Pooler`].
 const APP: usize = 3;
+const VIP: &str = "10.0.0.100";
 
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum Layout {
@@ -36,16 +39,20 @@ pub enum Layout {
     Pooler,
     /// Three databases with a permanent logical slot and its consumer.
     Slots,
+    /// Two databases and a witness. The client writes through a virtual IP.
+    Vip,
 }
 
 impl Layout {
-    pub const ALL: [Self; 5] = [Self::Three, Self::Witness, Self::Sites, Self::Pooler, Self::Slots];
+    pub const ALL: [Self; 6] = [Self::Three, Self::Witness, Self::Sites, Self::Pooler, Self::Slots, Self::Vip];
+    /// Those that the seed deals steps out to.
+    pub const SEEDED: [Self; 5] = [Self::Three, Self::Witness, Self::Sites, Self::Pooler, Self::Slots];
 
     /// The databases come first.
     pub fn names(self) -> &'static [&'static str] {
         match self {
             Self::Three | Self::Slots => &["db1", "db2", "db3"],
-            Self::Witness => &["db1", "db2", "witness"],
+            Self::Witness | Self::Vip => &["db1", "db2", "witness"],
             Self::Sites => &["db1", "db2", "db3", "db4", "witness"],
             Self::Pooler => &["db1", "db2", "db3", "app1"],
         }
@@ -59,7 +66,7 @@ impl Layout {
         self.names().iter().position(|name| *name == "witness")
     }
 
-    pub fn voters(self) -> std::ops::Range<usize> {
+    pub fn voters(self) -> Range<usize> {
         0..self.databases() + usize::from(self.witness().is_some())
     }
 
@@ -72,6 +79,7 @@ impl Layout {
         match self {
             Self::Three | Self::Pooler | Self::Slots => "db3=10.0.0.3",
             Self::Witness => "--witness 10.0.0.3",
+            Self::Vip => "--witness 10.0.0.3 --vip 10.0.0.100/24",
             Self::Sites => {
                 "db3=10.0.0.3 db4=10.0.0.4 --witness 10.0.0.5 --site a=db1,db2 --site b=db3,db4 --site c=witness"
             }
@@ -81,6 +89,10 @@ impl Layout {
 
 pub struct Life {
     pub layout: Layout,
+    /// The hosts that have been installed: those of the layout, and then those of a rebuild or a restore.
+    pub names: Vec<&'static str>,
+    /// The databases of the cluster that the client must reach.
+    pub databases: Range<usize>,
     pub gate: Gate,
     pub clients: Clients,
     /// The hosts that are switched off.
@@ -99,10 +111,13 @@ pub struct Life {
 }
 
 impl Life {
-    pub fn begin(layout: Layout) -> Self {
-        let hosts = Hosts::new(layout.names().len());
+    pub fn begin(script: &Script) -> Self {
+        let layout = script.layout;
+        let hosts = Hosts::new(layout.names().len() + script.spare_hosts());
         let mut life = Self {
             layout,
+            names: Vec::new(),
+            databases: 0..layout.databases(),
             gate: Gate::new(&hosts.cluster.base.join("gate")),
             clients: Clients::default(),
             off: BTreeSet::new(),
@@ -115,8 +130,12 @@ impl Life {
             hosts,
         };
         life.install_programs();
-        life.generate();
-        (0..layout.names().len()).for_each(|host| life.install(host, layout.majors()[0]));
+        let (arguments, repository) = (layout.init_arguments(), life.repository());
+        life.create(
+            "main",
+            &format!("db1=10.0.0.1 db2=10.0.0.2 {arguments} --backup-repo {repository}"),
+            layout.names(),
+        );
         let analysed = "create table analysed as select 1 as n; \
             create statistics slow on (at_the_gate(n)) from analysed; analyze analysed";
         let schema = format!("{}; {}; {analysed}", clients::SCHEMA, life.gate.sql_function());
@@ -130,6 +149,11 @@ impl Life {
 
     pub fn base(&self) -> &Path {
         &self.hosts.cluster.base
+    }
+
+    /// The backup repository that the life begins with.
+    pub fn repository(&self) -> String {
+        format!("{}/repository-0", self.base().display())
     }
 
     /// Puts `pg_upgrade` and pgBackRest behind the gate. Debian 12's pgBackRest suffices if nothing is upgraded.
@@ -146,14 +170,22 @@ impl Life {
         self.hosts.succeeds(0, &self.gate.wrap(Path::new(pgbackrest.trim()), &self.base().join("pgbackrest")));
     }
 
-    /// The timeouts allow for several clusters on few processors. The test's clients need no password.
-    fn generate(&self) {
-        let (arguments, base) = (self.layout.init_arguments(), self.base().display());
-        let init = format!("tamada init --name main db1=10.0.0.1 db2=10.0.0.2 {arguments}");
-        self.hosts.succeeds(0, &format!("{init} --backup-repo {base}/repository-0"));
+    /// Runs `tamada init` on the next unused host, and installs the cluster from there on.
+    pub fn create(&mut self, cluster: &str, arguments: &str, names: &[&'static str]) {
+        let first = self.names.len();
+        self.hosts.succeeds(first, &format!("tamada init --name {cluster} {arguments}"));
         if self.layout == Layout::Pooler {
             self.hosts.succeeds(0, "tamada init client main app1=10.0.0.4 --pooler");
         }
+        let directory = self.hosts.home(first).join(cluster);
+        let databases = names.iter().filter(|name| !["witness", "app1"].contains(name));
+        databases.for_each(|name| self.adapt(&directory.join(name).join("tamada.yml")));
+        self.names.extend(names);
+        (first..self.names.len()).for_each(|host| self.install(host, &directory, self.layout.majors()[0]));
+    }
+
+    /// The timeouts allow for several clusters on few processors. The test's clients need no password.
+    fn adapt(&self, file: &Path) {
         let parameters = if self.layout == Layout::Slots { "wal_level: logical, " } else { "" };
         let client = self.hosts.cluster.testbed.address(self.hosts.cluster.client_host());
         let edits = [
@@ -163,28 +195,36 @@ impl Life {
             ("parameters: {", format!("parameters: {{shared_buffers: 16MB, {parameters}")),
             ("pg_hba:\n", format!("pg_hba:\n        - host all all {client}/32 trust\n")),
         ];
-        for name in &self.layout.names()[..self.layout.databases()] {
-            let file = self.hosts.home(0).join("main").join(name).join("tamada.yml");
-            let text = edits.iter().fold(fs::read_to_string(&file).expect("init wrote it"), |text, (old, new)| {
-                assert!(text.contains(old), "{old}");
-                text.replacen(old, new, 1)
-            });
-            fs::write(file, text).expect("the test directory is writable");
-        }
+        let text = edits.iter().fold(fs::read_to_string(file).expect("init wrote it"), |text, (old, new)| {
+            assert!(text.contains(old), "{old}");
+            text.replacen(old, new, 1)
+        });
+        fs::write(file, text).expect("the test directory is writable");
     }
 
-    fn install(&mut self, host: usize, major: u32) {
+    fn install(&mut self, host: usize, directory: &Path, major: u32) {
         let name = self.name(host);
-        self.hosts.succeeds(host, &format!("cp -r ../home-0/main/{name} ."));
+        self.hosts.succeeds(host, &format!("cp -r {}/{name} .", directory.display()));
         let programs = format!("{}/programs/{major}/bin", self.base().display());
         let install = self.hosts.install_command(host, name).replace(pg_bin().to_str().unwrap(), &programs);
         let path = if name == "app1" { pooler::recent().expect("the pooler needs it") } else { String::new() };
         self.hosts.succeeds(host, &format!("{path} {install}"));
-        self.hosts.start(host);
+        self.start_service(host);
+    }
+
+    /// An agent with a virtual IP has the capabilities of the drop-in that `init install` writes for it.
+    fn start_service(&mut self, host: usize) {
+        let installed = fs::read_to_string(self.hosts.home(host).join("etc/tamada.yml")).unwrap_or_default();
+        if !installed.contains("\nvip:") {
+            return self.hosts.start(host);
+        }
+        fs::write(self.hosts.cluster.config(host), installed).expect("the test directory is writable");
+        let path = format!("PATH={}:{}", self.base().display(), std::env::var("PATH").unwrap_or_default());
+        self.hosts.cluster.start_wrapped_with_capabilities(host, &["env", &path], "+net_admin,+net_raw");
     }
 
     fn start_clients(&mut self) {
-        let (members, mut config) = (self.addresses(), Config::new());
+        let (members, mut config) = (self.addresses()[self.databases.clone()].to_vec(), Config::new());
         config.user("app").password("secret").dbname("postgres").port(PORT).connect_timeout(Duration::from_secs(1));
         let mut writer = self.hosts.cluster.client_host();
         if self.layout == Layout::Pooler {
@@ -192,6 +232,8 @@ impl Life {
             self.hosts.succeeds(0, pooler::ADD);
             config.host("127.0.0.1");
             writer = APP;
+        } else if self.layout == Layout::Vip {
+            config.host(VIP);
         } else {
             config.target_session_attrs(TargetSessionAttrs::ReadWrite);
             for (address, _) in &members {
@@ -222,7 +264,7 @@ impl Life {
     }
 
     pub fn name(&self, host: usize) -> &'static str {
-        self.layout.names()[host]
+        self.names[host]
     }
 
     /// For names that must not repeat within a life.
@@ -232,7 +274,7 @@ impl Life {
     }
 
     pub fn addresses(&self) -> Vec<(String, u16)> {
-        (0..self.layout.databases()).map(|host| (self.hosts.cluster.testbed.address(host), PORT)).collect()
+        (0..self.names.len()).map(|host| (self.hosts.cluster.testbed.address(host), PORT)).collect()
     }
 
     /// The values of all rows; `None` if the server does not answer.
@@ -252,7 +294,7 @@ impl Life {
     /// The cluster's data is too large to keep for every failure of a run.
     pub fn keep_logs(&self) -> PathBuf {
         self.scene.runs.iter().for_each(|run| self.note(run));
-        let exited = (0..self.layout.names().len()).filter(|host| self.has_exited(*host));
+        let exited = (0..self.names.len()).filter(|host| self.has_exited(*host));
         self.note(format_args!("not running: {:?}", Vec::from_iter(exited.map(|host| self.name(host)))));
         for command in ["list", "store status", "why", "doctor"] {
             self.note(self.ctl(command));
@@ -260,6 +302,34 @@ impl Life {
         let kept = self.base().with_extension("logs");
         let _ = self.hosts.run(0, &format!("mkdir {0} && cp ../*.log {0}", kept.display()));
         kept
+    }
+
+    pub fn has_address(&self, host: usize) -> bool {
+        !self.hosts.succeeds(host, &format!("ip -oneline address show to {VIP}")).is_empty()
+    }
+
+    fn processes(&self, host: usize) -> Vec<TestProcess> {
+        sharing_network_with(self.hosts.cluster.testbed.machine(host).thread_id())
+    }
+
+    /// A shell word for all that the host keeps on its disk, relative to the test's directory.
+    fn disk(&self, host: usize) -> String {
+        format!("home-{host} $(ls -A | grep pg-{})", self.hosts.cluster.members[host].name)
+    }
+
+    /// Copies the disk of a running host, with its voter's data, as a hypervisor does.
+    pub fn take_snapshot(&self, host: usize) {
+        self.note(format_args!("a snapshot of {} is taken", self.name(host)));
+        // The second round stops the children that were forked during the first.
+        (0..2).flat_map(|_| self.processes(host)).for_each(|process| process.signal(Signal::STOP));
+        self.hosts.succeeds(host, &format!("cd .. && tar -cf snapshot.tar {}", self.disk(host)));
+        self.processes(host).iter().for_each(|process| process.signal(Signal::CONT));
+    }
+
+    /// The host must be off.
+    pub fn revert(&self, host: usize) {
+        self.note(format_args!("{} is reverted", self.name(host)));
+        self.hosts.succeeds(host, &format!("cd .. && rm -r {} && tar -xpf snapshot.tar", self.disk(host)));
     }
 
     /// The host falls silent, and all its processes end at the same moment.
@@ -279,6 +349,7 @@ impl Life {
             processes.is_empty().then_some(())
         });
         cluster.kill_agent(host);
+        cluster.testbed.machine(host).ip(format!("address flush dev net to {VIP}"));
         self.off.insert(host);
     }
 
@@ -291,14 +362,17 @@ impl Life {
         self.note(format_args!("{} is switched on", self.name(host)));
     }
 
-    pub fn power_on(&mut self) {
-        for host in self.off.clone() {
-            self.reconnect(host);
-            self.hosts.start(host);
-        }
+    pub fn switch_on(&mut self, host: usize) {
+        self.reconnect(host);
+        self.start_service(host);
     }
 
-    /// A removed host gets a new disk, and joins again.
+    /// Switches all hosts on.
+    pub fn power_on(&mut self) {
+        self.off.clone().into_iter().for_each(|host| self.switch_on(host));
+    }
+
+    /// A removed or lost host gets a new disk, and joins again.
     pub fn rejoin(&mut self, host: usize) {
         let (name, major) = (self.name(host), self.major());
         self.power_off(host);
@@ -306,7 +380,7 @@ impl Life {
         let data = self.hosts.cluster.data_dir(host);
         self.hosts.succeeds(host, &format!("rm -rf etc postgresql tamada {name} {0} {0}.*", data.display()));
         self.hosts.succeeds(0, &format!("tamada init replace main {name}"));
-        self.install(host, major);
+        self.install(host, &self.hosts.home(0).join("main"), major);
     }
 
     /// All voters but the primary's lose their store, and the operator follows "Recover from a lost majority".
@@ -318,7 +392,7 @@ impl Life {
         self.note(
             self.hosts.succeeds(survivor, "printf 'main\\nYes I am aware\\n' | timeout 100 tamadactl store recover"),
         );
-        self.hosts.start(survivor);
+        self.start_service(survivor);
         let others = voters.filter(|host| *host != survivor);
         others.clone().for_each(|host| drop(self.hosts.succeeds(host, "rm -r */main/raft")));
         self.power_on();

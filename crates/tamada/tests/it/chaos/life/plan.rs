@@ -5,6 +5,7 @@ use std::str::FromStr;
 
 use fastrand::Rng;
 
+use super::accidents::Accident;
 use super::cluster::Layout;
 use super::operations::{Expected, Op};
 use super::stages::{Stage, Victim};
@@ -19,6 +20,15 @@ const PINNED: [&str; 4] = [
     "witness away+upgrade+finalize+pitr beside/primary verify+recover",
 ];
 
+/// Only a life's first step meets timeline 1. Each of these ends with a restore.
+const ACCIDENTS: [&str; 5] = [
+    "vip revert:switchover revert:failover",
+    "three revert:failover revert:switchover",
+    "vip losses:replace",
+    "witness losses:return revert:switchover",
+    "vip rebuild",
+];
+
 #[derive(Clone, PartialEq, Debug)]
 pub enum Step {
     /// `backup+hba+switchover`: these begin in turn while the stage is held.
@@ -27,6 +37,8 @@ pub enum Step {
     Loss(&'static Stage, Victim),
     /// `away+pitr+rotate`: these run in turn while a member, the witness or a site is switched off.
     Absence(Vec<Op>),
+    /// `revert:switchover`
+    Accident(Accident),
 }
 
 /// What one cluster goes through: `witness backup+switchover rolling/primary`.
@@ -51,7 +63,7 @@ pub fn scripts(seed: u64) -> Vec<Script> {
         match with_room.min_by_key(|script| script.steps.len()) {
             Some(script) => script.steps.push(step),
             None => {
-                let layouts: Vec<Layout> = Layout::ALL.into_iter().filter(|layout| step.fits(*layout)).collect();
+                let layouts: Vec<Layout> = Layout::SEEDED.into_iter().filter(|layout| step.fits(*layout)).collect();
                 scripts.push(Script { layout: rng.choice(layouts).expect("a layout fits"), steps: vec![step] });
             }
         }
@@ -61,6 +73,7 @@ pub fn scripts(seed: u64) -> Vec<Script> {
         // A check, and an upgrade that is aborted, come while there still is a later version.
         script.steps.sort_by_key(|step| step.upgrades() > 0 || !step.ops().into_iter().any(Op::needs_later_version));
     }
+    scripts.extend(ACCIDENTS.map(|script| script.parse::<Script>().expect("it is valid")));
     rng.shuffle(&mut scripts);
     scripts
 }
@@ -102,7 +115,17 @@ fn absences() -> impl Iterator<Item = Step> {
 impl Script {
     fn can_take(&self, step: &Step) -> bool {
         let upgrades: usize = self.steps.iter().chain([step]).map(Step::upgrades).sum();
-        step.fits(self.layout) && upgrades < self.layout.majors().len()
+        // The accidents rely on the first repository, stanza and version.
+        let may_follow = self.steps.last().is_none_or(|last| match (last.accident(), step.accident()) {
+            (Some(earlier), Some(accident)) => accident.may_follow(earlier),
+            (earlier, accident) => earlier == accident,
+        });
+        step.fits(self.layout) && may_follow && upgrades < self.layout.majors().len()
+    }
+
+    /// How many hosts it needs beside those of its layout.
+    pub fn spare_hosts(&self) -> usize {
+        self.steps.iter().filter_map(Step::accident).map(|accident| accident.new_hosts().len()).sum()
     }
 }
 
@@ -116,13 +139,21 @@ impl Step {
             }
             Self::Loss(stage, _) => vec![stage.op],
             Self::Absence(ops) => ops.clone(),
+            Self::Accident(_) => Vec::new(),
+        }
+    }
+
+    fn accident(&self) -> Option<Accident> {
+        match self {
+            Self::Accident(accident) => Some(*accident),
+            Self::Overlap(..) | Self::Loss(..) | Self::Absence(_) => None,
         }
     }
 
     fn stage(&self) -> Option<&'static Stage> {
         match self {
             Self::Overlap(stage, _) | Self::Loss(stage, _) => Some(*stage),
-            Self::Absence(_) => None,
+            Self::Absence(_) | Self::Accident(_) => None,
         }
     }
 
@@ -137,7 +168,7 @@ impl Step {
     fn fits(&self, layout: Layout) -> bool {
         let has = |op: Op| match self {
             Self::Overlap(stage, ops) => stage.op == op || ops.contains(&op),
-            Self::Loss(..) | Self::Absence(_) => self.ops().contains(&op),
+            Self::Loss(..) | Self::Absence(_) | Self::Accident(_) => self.ops().contains(&op),
         };
         let databases = match self {
             Self::Absence(_) if has(Op::Rollback) => 4,
@@ -147,6 +178,7 @@ impl Step {
         };
         layout.databases() >= databases
             && (layout.witness().is_some() || !has(Op::RemoveWitness))
+            && self.accident().is_none_or(|accident| accident.fits(layout))
             && self.upgrades() < layout.majors().len()
     }
 }
@@ -169,10 +201,12 @@ impl fmt::Display for Layout {
 
 impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.stage().map_or("away", |stage| stage.name))?;
+        let list = |ops: &[Op]| Vec::from_iter(ops.iter().map(name)).join("+");
         match self {
-            Self::Overlap(_, ops) | Self::Absence(ops) => ops.iter().try_for_each(|op| write!(f, "+{}", name(op))),
-            Self::Loss(_, victim) => write!(f, "/{}", name(victim)),
+            Self::Overlap(stage, ops) => write!(f, "{}+{}", stage.name, list(ops)),
+            Self::Loss(stage, victim) => write!(f, "{}/{}", stage.name, name(victim)),
+            Self::Absence(ops) => write!(f, "away+{}", list(ops)),
+            Self::Accident(accident) => f.write_str(accident.name()),
         }
     }
 }
@@ -193,7 +227,9 @@ impl FromStr for Step {
             let stage = stage(first)?;
             return Ok(Self::Loss(stage, named(victim, stage.victims, name)?));
         }
-        let (first, rest) = text.split_once('+').ok_or_else(|| format!("{text} has neither + nor /"))?;
+        let Some((first, rest)) = text.split_once('+') else {
+            return named(text, &Accident::ALL, |accident| accident.name().to_owned()).map(Self::Accident);
+        };
         let known =
             [Op::paired(), vec![Op::AbortPitr, Op::AbortUpgrade, Op::Finalize, Op::Rollback, Op::Return]].concat();
         let ops = rest.split('+').map(|word| named(word, &known, name)).collect::<Result<_, _>>()?;
@@ -211,9 +247,12 @@ impl FromStr for Script {
         for word in words {
             let step = word.parse()?;
             if !script.can_take(&step) {
-                return Err(format!("`{script}` lacks the hosts or the versions for {step}"));
+                return Err(format!("`{script}` lacks the hosts or the versions for {step}, or cannot go on with it"));
             }
             script.steps.push(step);
+        }
+        if script.steps.last().and_then(Step::accident).is_some_and(|last| last != Accident::Restore) {
+            script.steps.push(Step::Accident(Accident::Restore));
         }
         Ok(script)
     }
@@ -238,6 +277,26 @@ fn every_plan_has_each_cell_of_the_table_and_can_be_read_back() {
         }
     }
     for bad in ["", "three backup", "three backup+nothing", "three pause/command", "witness backup+remove"] {
+        assert!(bad.parse::<Script>().is_err(), "{bad}");
+    }
+}
+
+#[test]
+fn every_accident_is_planned_and_its_life_ends_with_a_restore() {
+    let scripts = scripts(0);
+    for accident in Accident::ALL {
+        let lives = Vec::from_iter(scripts.iter().filter(|script| script.steps.contains(&Step::Accident(accident))));
+        assert!(!lives.is_empty(), "{accident:?}");
+        assert!(lives.iter().all(|script| script.to_string().ends_with(" restore")), "{accident:?}");
+    }
+    assert_eq!("vip rebuild".parse::<Script>().map(|script| script.spare_hosts()), Ok(4));
+    for bad in [
+        "witness rebuild",
+        "three losses:return",
+        "vip rebuild revert:failover",
+        "vip restore rebuild",
+        "three backup+setup revert:failover",
+    ] {
         assert!(bad.parse::<Script>().is_err(), "{bad}");
     }
 }

@@ -36,7 +36,7 @@ pub struct Scene {
     pub rng: Rng,
     /// The hosts' parts, from the beginning of the step.
     pub primary: usize,
-    standby: usize,
+    pub standby: usize,
     other: usize,
     /// Where the commands run. This host is neither lost nor removed.
     pub operator: usize,
@@ -111,20 +111,24 @@ impl Life {
         self.scene.may_lose_slot = match step {
             Step::Overlap(stage, ops) => stage.precedes_slot_copies() && ops.contains(&Op::Failover),
             Step::Loss(stage, victim) => stage.precedes_slot_copies() && *victim == Victim::Primary,
-            Step::Absence(_) => false,
+            Step::Absence(_) | Step::Accident(_) => false,
         };
+        let visited = Outcome { visited: Some(step.clone()), ..Outcome::default() };
+        if let Step::Accident(accident) = step {
+            self.go_through(*accident);
+            return visited;
+        }
         self.cast();
         self.mark();
         let outcome = match step {
             Step::Overlap(stage, ops) => self.overlap(stage, ops),
-            Step::Loss(stage, victim) if self.lose(stage, *victim) => {
-                Outcome { visited: Some(step.clone()), ..Outcome::default() }
-            }
+            Step::Loss(stage, victim) if self.lose(stage, *victim) => visited,
             Step::Loss(..) => Outcome { missed: Some(step.clone()), ..Outcome::default() },
             Step::Absence(ops) => {
                 self.be_absent(ops);
-                Outcome { visited: Some(step.clone()), ..Outcome::default() }
+                visited
             }
+            Step::Accident(_) => unreachable!("it has ended above"),
         };
         self.conclude();
         self.tidy_up();
@@ -132,7 +136,7 @@ impl Life {
         outcome
     }
 
-    fn cast(&mut self) {
+    pub fn cast(&mut self) {
         let primary = self.await_followers();
         let standby = self.candidate(primary).expect("a standby streams");
         let others: Vec<usize> = self.serving().into_iter().filter(|host| ![primary, standby].contains(host)).collect();
@@ -179,7 +183,7 @@ impl Life {
     }
 
     /// Runs an operation that nothing disturbs.
-    fn perform(&mut self, op: Op, subject: usize) {
+    pub fn perform(&mut self, op: Op, subject: usize) {
         self.start(op, subject, Expected::Success);
         self.finish_runs();
         self.heal();
@@ -447,7 +451,7 @@ impl Life {
         let Scene { primary, standby, .. } = self.scene;
         let host = self.scene.pick([primary, standby]).expect("there are two");
         let absent = match self.layout {
-            Layout::Witness => vec![self.scene.other],
+            Layout::Witness | Layout::Vip => vec![self.scene.other],
             // A reserve needs three running databases.
             Layout::Sites if !ops.contains(&Op::Rollback) => vec![host, host ^ 1],
             Layout::Sites | Layout::Three | Layout::Pooler | Layout::Slots => vec![host],
