@@ -144,15 +144,23 @@ pub struct Request {
     /// The backup was cancelled, but archiving still needs the stanza to be created or upgraded.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub stanza_only: bool,
+    /// This request for a first backup stands for another one too, which no old backup satisfies.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub needs_new: bool,
 }
 
 impl Request {
     pub fn new(reason: Reason, at: Wall) -> Self {
-        Self { reason, at, member: None, attempts: 0, retry_at: None, stanza_only: false }
+        Self { reason, at, member: None, attempts: 0, retry_at: None, stanza_only: false, needs_new: false }
     }
 
     pub fn needs_stanza(&self) -> bool {
         matches!(self.reason, Reason::First | Reason::NewHistory)
+    }
+
+    /// Whether a backup from before the request will do.
+    pub fn accepts_old_backup(&self) -> bool {
+        self.reason == Reason::First && !self.needs_new
     }
 
     /// The task is wanted now, even if it was cancelled or waits for a retry.

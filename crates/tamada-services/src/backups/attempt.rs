@@ -217,7 +217,7 @@ impl Work {
         {
             tracing::info!("the repository already has the backup {}", found.label);
             let (backup, seconds) = (Some(found.label.clone()), found.stop.seconds_from(found.start) as u64);
-            let existed = request.reason == Reason::First && found.stop < request.at;
+            let existed = request.accepts_old_backup() && found.stop < request.at;
             return Ok(End::Finished(Outcome { backup, existed, ended_at: found.stop, seconds, ..self.outcome(None) }));
         }
         repository.take_backup(&self.context.postgres, self.task.name(), &self.cancel, &self.copied_percent).await?;
@@ -245,7 +245,7 @@ impl Work {
         let is_recent = (request.at.seconds()..=clock::now().wall.seconds()).contains(&backup.start.seconds());
         Task::parse(&backup.kind).is_some_and(|kind| kind.satisfies(self.task))
             && Some(backup.timeline.number()) >= self.restored_timeline
-            && (request.reason == Reason::First || request.attempts > 0 && is_recent)
+            && (request.accepts_old_backup() || request.attempts > 0 && is_recent)
     }
 
     async fn awaits_restart(&self) -> bool {

@@ -158,9 +158,12 @@ fn request_for_history(tasks: &mut BackupTasks, facts: &Facts<'_>) {
         return;
     }
     match (&facts.repository, &mut tasks[Task::Full].request) {
-        (None, request) => drop(request.take_if(|request| request.reason == Reason::First)),
+        (None, request) => drop(request.take_if(|request| request.accepts_old_backup())),
         (Some(_), Some(request)) if request.retry_at.is_none() => return,
-        (Some(_), request) => *request = Some(Request::new(Reason::First, facts.now)),
+        (Some(_), request) => {
+            let needs_new = request.as_ref().is_some_and(|it| !it.stanza_only && !it.accepts_old_backup());
+            *request = Some(Request { needs_new, ..Request::new(Reason::First, facts.now) });
+        }
     }
     if tasks.repository.is_some() && facts.repository.is_some() {
         // A verification of the former repository proves nothing about this one.
@@ -178,7 +181,11 @@ fn follow_schedule(tasks: &mut BackupTasks, task: Task, facts: &Facts<'_>) {
     };
     match state.schedule.as_ref().filter(|known| known.cron == cron.text() && known.since <= after(now, MAX_SKEW)) {
         Some(known) if now < known.next => return,
-        Some(_) => state.request.get_or_insert(Request::new(Reason::Schedule, now)).renew(),
+        Some(_) => {
+            let request = state.request.get_or_insert(Request::new(Reason::Schedule, now));
+            request.needs_new = request.reason == Reason::First;
+            request.renew();
+        }
         None => {}
     }
     state.schedule = cron.next_after(now).map(|next| Scheduled { cron: cron.text().to_owned(), since: now, next });

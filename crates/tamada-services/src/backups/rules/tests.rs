@@ -197,6 +197,33 @@ fn a_new_history_does_not_keep_the_stanza_from_being_created() {
 }
 
 #[test]
+fn a_request_for_a_first_backup_does_not_weaken_one_that_it_replaces_or_that_joins_it() {
+    let accepts_old = |it: &mut Fixture, seconds| {
+        assert_eq!(it.at(seconds), "full a");
+        let request = claimed_request(&it.tasks, Full).unwrap().clone();
+        assert_eq!(request.reason, Reason::First);
+        it.end(Full, |_| End::Postponed { seconds: 1 }, None);
+        request.accepts_old_backup()
+    };
+    let first = || {
+        let mut it = Fixture::new(&[(Full, "0 1 * * *")]);
+        it.repository = Some("main".into());
+        assert!(accepts_old(&mut it, 1));
+        it
+    };
+    assert!(!accepts_old(&mut first(), HOUR), "the schedule");
+
+    // After a disaster recovery, pgBackRest's stop file postpones the first attempt.
+    let mut it = first();
+    begin_history(&mut it.tasks, it.now);
+    it.at(2);
+    it.end(Full, |_| End::Postponed { seconds: 1 }, None);
+    assert!(!accepts_old(&mut it, 3));
+    it.repository = Some("other".into());
+    assert!(!accepts_old(&mut it, 5));
+}
+
+#[test]
 fn a_verification_does_not_count_for_the_next_repository() {
     let mut it = Fixture::new(&[(Verify, "0 1 * * *")]);
     it.at(HOUR);
