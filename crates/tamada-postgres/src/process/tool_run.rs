@@ -23,6 +23,8 @@ use crate::{PgError, Postgres};
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(10);
 const KEPT_LINES: usize = 20;
+/// pgBackRest gives one for a file and one for its copy.
+const MAX_CAUSES: usize = 2;
 /// A longer line is split.
 const MAX_LINE_LENGTH: u64 = 4096;
 /// pgBackRest reports its progress only at the level `detail`. An option on its command line takes precedence.
@@ -50,12 +52,23 @@ impl ToolExit {
             return Ok(());
         }
         let is_error =
-            |line: &&String| ["ERROR: ", "error: ", "FATAL: ", "ASSERT: "].iter().any(|level| line.contains(level));
-        let quoted = self.last_lines.iter().find(is_error).or(self.last_lines.last());
-        let detail = crate::pgbackrest::s3_error::summary(&self.last_lines.join("\n")).or_else(|| quoted.cloned());
+            |line: &String| ["ERROR: ", "error: ", "FATAL: ", "ASSERT: "].iter().any(|level| line.contains(level));
+        let quoted = self.last_lines.iter().position(is_error).map(|first| with_causes(&self.last_lines[first..]));
+        let quoted = quoted.or_else(|| self.last_lines.last().cloned());
+        let detail = crate::pgbackrest::s3_error::summary(&self.last_lines.join("\n")).or(quoted);
         let detail = detail.unwrap_or_else(|| "it printed nothing".to_owned());
         Err(PgError::Exited { tool: self.program, code: self.code.to_string(), detail })
     }
+}
+
+/// The first line. If that ends with a colon, its causes follow on the lines before the next message.
+fn with_causes(lines: &[String]) -> String {
+    let Some((first, rest)) = lines.split_first() else { return String::new() };
+    let is_message = |line: &str| ["INFO: ", "WARN: ", "ERROR: "].iter().any(|level| line.starts_with(level));
+    let causes = rest.iter().take_while(|line| first.ends_with(':') && !is_message(line)).take(MAX_CAUSES);
+    let mut quoted: Vec<&str> = [first].into_iter().chain(causes).map(String::as_str).collect();
+    quoted.dedup();
+    quoted.join(" ")
 }
 
 /// The state of the program that is running.
@@ -251,4 +264,24 @@ fn capture(command: &mut Command) -> io::Result<pipe::Receiver> {
     let (reader, writer) = io::pipe()?;
     command.stdout(writer.try_clone()?).stderr(writer);
     pipe::Receiver::from_owned_fd(reader.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_error_that_ends_with_a_colon_is_quoted_with_its_causes() {
+        for (output, quote) in [
+            ("INFO: begin|ERROR: no file:|Format: a|Format: a|INFO: end", "ERROR: no file: Format: a"),
+            ("ERROR: no file:|Missing: a|Checksum: b|more", "ERROR: no file: Missing: a Checksum: b"),
+            ("ERROR: no file:|Missing: a|INFO: end", "ERROR: no file: Missing: a"),
+            ("error: no space|removing the directory", "error: no space"),
+            ("one|two", "two"),
+        ] {
+            let last_lines = output.split('|').map(str::to_owned).collect();
+            let error = ToolExit { program: "tool".into(), code: 1, last_lines }.into_result().unwrap_err();
+            assert_eq!(error.to_string(), format!("tool exited with code=1: {quote}"));
+        }
+    }
 }
