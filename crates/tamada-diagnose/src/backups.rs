@@ -33,7 +33,7 @@ impl Problem {
         match self {
             Self::NotRestorable => (Kind::NotRestorable, "the newest archived commit can be restored again"),
             Self::Foreign => (Kind::ForeignHistory, "the stanza has only this cluster's history now"),
-            Self::Damaged => (Kind::BackupDamaged, "the newest backup has no damaged pages"),
+            Self::Damaged => (Kind::BackupDamaged, "the newest backup can be restored, and has no damaged pages"),
             Self::Filling => (Kind::RepositoryFilling, "the repository has room again, or old backups expire"),
             Self::ExpiryHeld => (Kind::ExpiryHeld, "old backups may expire again"),
         }
@@ -75,8 +75,8 @@ impl Problem {
                  backups stanza {scope} --new NAME"
             ),
             Self::Damaged => format!(
-                "check the primary's disk; switch over to a replica, or rebuild those relations; then: tamadactl backup \
-                 {scope}"
+                "remove the cause; for damaged pages, check the primary's disk, and switch over to a replica or rebuild \
+                 those relations; then: tamadactl backup {scope}"
             ),
             Self::Filling => format!("add space, or end what holds the expiry; see tamadactl backups {scope}"),
             Self::ExpiryHeld => "fix that cause; old backups then expire after the next backup".to_owned(),

@@ -6,6 +6,7 @@ mod for_clone;
 mod histories;
 mod ranges;
 mod repository;
+mod restorability;
 #[cfg(test)]
 mod tests;
 
@@ -19,6 +20,7 @@ pub use for_clone::NotForClone;
 pub use histories::{HistoryEnd, TAKEOVER_SKIP};
 pub use ranges::{RestorableRange, WalEnd};
 pub use repository::{ManagedRepository, RepositoryUrl, RepositoryUrlError, S3Bucket};
+pub use restorability::{BackupFiles, Restorability};
 
 /// Where a point-in-time recovery stops.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -92,7 +94,7 @@ pub struct Catalog {
 /// How much of a repository to read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CatalogDepth {
-    /// Leaves [`Catalog::branches`] and [`Catalog::wal`] empty, which is much faster.
+    /// Leaves [`Catalog::branches`] and [`Catalog::wal`] empty and [`Backup::files`] unread, which is much faster.
     BackupsOnly,
     WithArchive,
     /// Also fills [`Catalog::others`].
@@ -135,6 +137,7 @@ pub struct Backup {
     pub size: u64,
     /// pgBackRest has found pages with a wrong checksum in the files that it copied.
     pub is_damaged: bool,
+    pub files: BackupFiles,
 }
 
 /// A backup of a system ID that a major upgrade or its rollback has replaced.

@@ -504,7 +504,8 @@ codes! {
         "A repository [cannot restore the newest archived \
          commit](backup-checks.md#the-newest-commit-cannot-be-restored)."),
     BackupDamaged "backup-damaged" doctor(Event(EventKind::BackupDamaged), "critical",
-        "The newest backup has [pages with a wrong checksum](backup-checks.md#a-backup-has-damaged-pages)."),
+        "The newest backup [cannot be restored](backup-checks.md#a-backup-cannot-be-restored), or has [pages with a \
+         wrong checksum](backup-checks.md#a-backup-has-damaged-pages)."),
     ExpiryHeld "expiry-held" doctor(Event(EventKind::ExpiryHeld), "warning",
         "[No backup expires](backup-checks.md#the-expiry-is-held), so the repository grows."),
     RepositoryFilling "repository-filling" doctor(Event(EventKind::RepositoryFilling), "critical",

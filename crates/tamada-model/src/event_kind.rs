@@ -135,7 +135,7 @@ kinds! {
         "when [the newest archived commit cannot be restored](backup-checks.md)"),
     Restorable "restorable" (Info),
     BackupDamaged "backup-damaged" (Critical until BackupIntact,
-        "when the newest backup has damaged pages. The text names the files."),
+        "when the newest backup cannot be restored, or has damaged pages. The text names the cause or the files."),
     BackupIntact "backup-intact" (Info),
     ExpiryHeld "expiry-held" (Warning until ExpiryResumed,
         "when old backups are kept because of a damaged or foreign one, or a failed verification"),

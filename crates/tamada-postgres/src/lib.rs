@@ -80,7 +80,7 @@ pub use inspect::upkeep::Upkeep;
 pub use job::{BackedUpSettings, PlannedRestore, RestorePlanner};
 pub use job::{CancelToken, Cancellation, JobHandle, JobProgress, REWIND_FUNCTIONS};
 pub use old_wal::{FreedSpace, WalUsage, kept_wal_directories};
-pub use pgbackrest::{PgBackRest, RecordReader, TrialAction, TrialError, TrialResult, repository_variables};
+pub use pgbackrest::{PgBackRest, Recheck, RecordReader, TrialAction, TrialError, TrialResult, repository_variables};
 pub use probe::ProbeOptions;
 pub use process::primary::{RunningPrimary, RunningServer};
 pub use roles::{ADOPTED_ROLE_COMMENT, ADOPTED_ROLES};

@@ -4,6 +4,7 @@
 
 pub mod archive;
 mod backup;
+pub mod backup_files;
 mod check;
 mod config_file;
 pub mod info;
@@ -38,6 +39,7 @@ use crate::supervisor::SharedConfig;
 use crate::tools::Tools;
 use crate::{PgError, session_settings};
 pub(crate) use archive::ArchivedHistory;
+pub use backup_files::Recheck;
 pub(crate) use config_file::managed;
 pub use config_file::repository_variables;
 pub(crate) use manifest::Manifest;
@@ -62,6 +64,7 @@ pub struct PgBackRest {
     data: Guarded<DataState>,
     history: Guarded<ClusterHistory>,
     turns: Arc<Turns>,
+    inspections: Guarded<backup_files::Inspections>,
 }
 
 #[derive(Default)]
@@ -95,6 +98,7 @@ impl PgBackRest {
             data: data.clone(),
             history: history.clone(),
             turns: Arc::default(),
+            inspections: Guarded::default(),
         }
     }
 
@@ -109,7 +113,7 @@ impl PgBackRest {
         }
         let (config, data, history) = (Guarded::new(Arc::new(config)), Guarded::default(), Guarded::default());
         let source = Self::new(&config, &self.tools, &self.markers, &self.files, &self.connector, &data, &history);
-        Self { admitted: Guarded::new(source.stanza_in_force()), ..source }
+        Self { admitted: Guarded::new(source.stanza_in_force()), inspections: self.inspections.clone(), ..source }
     }
 
     /// Whether both use the same stanza in the same `backup.repository`.
@@ -158,19 +162,41 @@ impl PgBackRest {
         Ok(self.with_own_history(archive::read(&repository, stanza).await?))
     }
 
+    /// Everything that a plan needs but a target time: the archive, and the files of the backups.
+    pub(crate) async fn catalog_for_clone(&self) -> Result<Catalog, PgError> {
+        self.write_config().await?;
+        let mut repository = self.repository()?;
+        let stanza = self.read_stanza(&mut repository).await?;
+        Ok(self.with_own_history(self.read_contents(&repository, stanza, Recheck::All).await?))
+    }
+
     /// The manifest of the plan's backup, and what the archive has of its timeline's history.
     pub(crate) async fn read_backup(&self, plan: &RestorePlan) -> Result<(Manifest, ArchivedHistory), PgError> {
         let mut repository = self.repository()?;
         let info::Stanza { catalog, archives, .. } = self.read_stanza(&mut repository).await?;
+        // A manifest can decay without a change of its size or time.
+        if let Some(why) = Box::pin(self.manifest_defect(&repository, &plan.backup)).await {
+            return Err(PgError::Misconfigured(format!(
+                "the manifest of backup {} cannot be read ({why})",
+                plan.backup
+            )));
+        }
         let path = format!("backup/{}/{}/backup.manifest", catalog.stanza, plan.backup);
-        let (text, data_dir) = (repository.run(&["repo-get", &path]).await?, self.files.data_dir());
-        // The manifest lists every file of the backup, so parsing it must not hold up the HA loop.
-        let manifest = self.files.disk.run(TIMEOUT, move || manifest::parse(&text, &data_dir)).await?;
-        let manifest = manifest.ok_or_else(|| {
-            PgError::Misconfigured(format!("{path} in the repository is damaged: choose another backup with --set"))
-        })?;
+        let manifest = match self.read_manifest(&repository, &path).await {
+            Ok(manifest) => manifest,
+            Err(error) => self.read_manifest(&repository, &format!("{path}.copy")).await.map_err(|_| error)?,
+        };
         let own = self.history.with(|history| history.own(catalog.system_id));
         Ok((manifest, archive::history(&repository, &archives, plan.timeline, own).await?))
+    }
+
+    async fn read_manifest(&self, repository: &Repository, path: &str) -> Result<Manifest, PgError> {
+        let (text, data_dir) = (repository.run(&["repo-get", path]).await?, self.files.data_dir());
+        // The manifest lists every file of the backup, so parsing it must not hold up the HA loop.
+        let manifest = self.files.disk.run(TIMEOUT, move || manifest::parse(&text, &data_dir)).await?;
+        manifest.ok_or_else(|| {
+            PgError::Misconfigured(format!("{path} in the repository is damaged: choose another backup with --set"))
+        })
     }
 
     pub(crate) fn tool(&self) -> Result<PgBackRestConfig, PgError> {
@@ -234,8 +260,21 @@ impl PgBackRest {
         if depth == CatalogDepth::BackupsOnly {
             return Ok(self.with_own_history(stanza.catalog));
         }
-        let mut catalog = self.with_own_history(archive::read(&repository, stanza).await?);
+        let mut catalog = self.with_own_history(self.read_contents(&repository, stanza, Recheck::All).await?);
         self.read_tails(&repository, &mut catalog).await;
+        Ok(catalog)
+    }
+
+    /// Adds what [`Catalog::restorability`] needs.
+    async fn read_contents(
+        &self,
+        repository: &Repository,
+        mut stanza: info::Stanza,
+        recheck: Recheck,
+    ) -> Result<Catalog, PgError> {
+        let references = std::mem::take(&mut stanza.references);
+        let mut catalog = archive::read(repository, stanza).await?;
+        self.inspect_backups(repository, &mut catalog, &references, recheck).await;
         Ok(catalog)
     }
 }

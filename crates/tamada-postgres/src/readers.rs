@@ -12,6 +12,7 @@ pub use crate::inspect::{
 };
 pub use crate::job::start_failure::{crash_message, fatal_message};
 pub use crate::markers::process_group;
+pub use crate::pgbackrest::backup_files::manifest_status;
 pub use crate::pgbackrest::s3_error::summary as s3_error;
 pub use crate::pgbackrest::{archive, info, manifest as backup_manifest, tail};
 pub use crate::pgpass::{Server, lines as pgpass_lines};

@@ -87,7 +87,7 @@ pub struct Check {
     /// The IDs of their timelines. No standby follows one, and no promotion takes one.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub foreign_timelines: Vec<u32>,
-    /// The newest backup has damaged pages.
+    /// The newest backup cannot be restored, or has damaged pages.
     pub damaged: Option<String>,
     /// Why an expiry could remove the cluster's last good backup.
     pub expiry_held: Option<String>,

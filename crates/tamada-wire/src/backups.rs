@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 use tamada_model::{
-    Backup, Branch, Catalog, FormerBackup, Lsn, RecoveryTarget, RestorableRange, RestorePlan, SegmentSize, SystemId,
-    Timeline, WalRun, WalTail, Wall,
+    Backup, BackupFiles, Branch, Catalog, FormerBackup, Lsn, RecoveryTarget, Restorability, RestorableRange,
+    RestorePlan, SegmentSize, SystemId, Timeline, WalRun, WalTail, Wall,
 };
 
 use crate::time::{self, Parsed, ZonedTime};
@@ -63,7 +63,7 @@ pub fn parse_plan(value: &Value) -> Option<RestorePlan> {
     Some(RestorePlan { target: target.ok()?, backup: text(&value["set"])?, timeline: timeline(&value["timeline"])? })
 }
 
-/// `ranges` and `foreign_timelines` are derived from the other fields.
+/// `ranges`, `foreign_timelines`, and a backup's `restorable` and `problem` are derived from the other fields.
 pub fn catalog_json(catalog: &Catalog) -> Value {
     let other_json = |(repo, other): &(u32, Result<Catalog, String>)| {
         other.as_ref().map_or_else(|error| json!({"repo": repo, "error": error}), catalog_json)
@@ -72,7 +72,7 @@ pub fn catalog_json(catalog: &Catalog) -> Value {
         "stanza": catalog.stanza,
         "repo": catalog.repo,
         "system_id": catalog.system_id.to_string(),
-        "backups": catalog.backups.iter().map(backup_json).collect::<Value>(),
+        "backups": catalog.backups.iter().map(|backup| backup_json(catalog, backup)).collect::<Value>(),
         "ranges": catalog.ranges().iter().map(range_json).collect::<Value>(),
         "wal_segment_size": catalog.segment_size.bytes(),
         "timelines": catalog.branches.iter().map(branch_json).collect::<Value>(),
@@ -108,8 +108,8 @@ fn parse_other(value: &Value) -> Option<(u32, Result<Catalog, String>)> {
     Some((value["repo"].as_u64()?.try_into().ok()?, contents))
 }
 
-fn backup_json(backup: &Backup) -> Value {
-    json!({
+fn backup_json(catalog: &Catalog, backup: &Backup) -> Value {
+    let mut fields = json!({
         "label": backup.label,
         "type": backup.kind,
         "start": iso(backup.start),
@@ -119,7 +119,33 @@ fn backup_json(backup: &Backup) -> Value {
         "timeline": backup.timeline.number(),
         "size": backup.size,
         "damaged": backup.is_damaged,
-    })
+    });
+    let (state, detail) = match &backup.files {
+        BackupFiles::NotRead => return fields,
+        BackupFiles::Unknown(why) => ("unknown", Some(why)),
+        BackupFiles::Present => ("present", None),
+        BackupFiles::Missing(label) => ("missing", Some(label)),
+        BackupFiles::BadManifest(why) => ("bad-manifest", Some(why)),
+    };
+    let answer = catalog.restorability(backup);
+    fields["files"] = json!({"state": state, "detail": detail});
+    fields["restorable"] = match answer {
+        Restorability::Yes => true.into(),
+        Restorability::No(_) => false.into(),
+        Restorability::Unknown(_) => Value::Null,
+    };
+    fields["problem"] = answer.problem().into();
+    fields
+}
+
+fn parse_files(value: &Value) -> BackupFiles {
+    match (value["state"].as_str(), text(&value["detail"])) {
+        (Some("unknown"), Some(why)) => BackupFiles::Unknown(why),
+        (Some("present"), _) => BackupFiles::Present,
+        (Some("missing"), Some(label)) => BackupFiles::Missing(label),
+        (Some("bad-manifest"), Some(why)) => BackupFiles::BadManifest(why),
+        _ => BackupFiles::NotRead,
+    }
 }
 
 fn parse_backup(value: &Value) -> Option<Backup> {
@@ -133,6 +159,7 @@ fn parse_backup(value: &Value) -> Option<Backup> {
         timeline: timeline(&value["timeline"])?,
         size: value["size"].as_u64()?,
         is_damaged: value["damaged"] == true,
+        files: parse_files(&value["files"]),
     })
 }
 
@@ -236,6 +263,23 @@ mod tests {
         let sample: Value = serde_json::from_str(include_str!("../samples/backups.json")).unwrap();
         assert_eq!(catalog_json(&parse_catalog(&sample).unwrap()), sample);
         assert_eq!(parse_catalog(&json!({"state": "running"})), None);
+    }
+
+    #[test]
+    fn each_backup_says_whether_it_can_be_restored() {
+        let mut catalog = parse_catalog(&include_str!("../samples/backups.json").parse().unwrap()).unwrap();
+        for (files, restorable) in [
+            (BackupFiles::Present, json!(true)),
+            (BackupFiles::Unknown("timeout".into()), Value::Null),
+            (BackupFiles::Missing("F".into()), json!(false)),
+            (BackupFiles::BadManifest("no checksum".into()), json!(false)),
+        ] {
+            catalog.backups[0].files = files;
+            let written = catalog_json(&catalog);
+            assert_eq!(written["backups"][0]["restorable"], restorable);
+            assert_eq!(written["backups"][0]["problem"].is_null(), restorable == true);
+            assert_eq!(parse_catalog(&written).as_ref(), Some(&catalog));
+        }
     }
 
     #[test]

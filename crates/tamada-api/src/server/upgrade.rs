@@ -4,8 +4,8 @@
 use hyper::StatusCode;
 use serde_json::Value;
 use tamada_model::{
-    CatalogDepth, Document, MemberName, PgMajor, Report, Request, ReserveChoice, UpgradeOptions, UpgradeRequest,
-    UpgradeStart,
+    CatalogDepth, Document, MemberName, PgMajor, Report, Request, ReserveChoice, Restorability, UpgradeOptions,
+    UpgradeRequest, UpgradeStart,
 };
 use tamada_wire::keys::upgrade_object;
 
@@ -56,8 +56,9 @@ impl<D: AgentHandle> Server<D> {
     }
 
     async fn has_recent_backup(&self, report: &Report) -> bool {
-        let Ok(catalog) = self.agent.backups(CatalogDepth::BackupsOnly).await else { return false };
-        let age = catalog.backups.last().map(|backup| self.agent.now().wall.seconds_from(backup.stop));
+        let Ok(catalog) = self.agent.backups(CatalogDepth::WithArchive).await else { return false };
+        let last = catalog.own_backups().rfind(|backup| catalog.restorability(backup) == Restorability::Yes);
+        let age = last.map(|backup| self.agent.now().wall.seconds_from(backup.stop));
         report.system_id == Some(catalog.system_id) && age.is_some_and(|age| age < RECENT_BACKUP_SECONDS)
     }
 }

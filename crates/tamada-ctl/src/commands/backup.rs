@@ -232,6 +232,6 @@ pub(super) fn summary(tasks: &BackupTasks) -> Vec<String> {
     lines.iter().map(|line| sentence(line)).collect()
 }
 
-fn sentence(text: &str) -> String {
+pub(super) fn sentence(text: &str) -> String {
     text.chars().take(1).flat_map(char::to_uppercase).chain(text.chars().skip(1)).collect()
 }

@@ -5,7 +5,10 @@ use std::time::Duration;
 use hyper::Method;
 use serde_json::Value;
 use tamada_config::yaml;
-use tamada_model::{Backup, Catalog, Cluster, FormerBackup, Member, MemberName, RestorableRange, Timeline, Uncovered};
+use tamada_model::{
+    Backup, BackupFiles, Catalog, Cluster, FormerBackup, Member, MemberName, Restorability, RestorableRange, Timeline,
+    Uncovered,
+};
 use tamada_wire::backup_tasks::{BackupTasks, Task};
 use tamada_wire::backups::{catalog_json, parse_catalog};
 use tamada_wire::json;
@@ -45,6 +48,10 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
                     false => [backups(one, format), ranges(one)]
                         .into_iter()
                         .for_each(|it| it.print(&mut ctx.console, format)),
+                }
+                let read = one.backups.iter().filter(|backup| backup.files != BackupFiles::NotRead);
+                for problem in read.filter_map(|backup| one.restorability(backup).problem()) {
+                    ctx.console.print(super::backup::sentence(&problem));
                 }
             }
         }
@@ -122,7 +129,13 @@ async fn fetch(ctx: &Context, member: &Member) -> Result<Catalog, String> {
 fn backups(catalog: &Catalog, format: Format) -> Sheet {
     let foreign = catalog.foreign_backups();
     let note = |backup: &Backup| {
-        let notes = [foreign.contains(&backup).then_some(FOREIGN), backup.is_damaged.then_some("damaged pages")];
+        let answer = match catalog.restorability(backup) {
+            Restorability::No(_) => Some("not restorable"),
+            Restorability::Unknown(_) if backup.files != BackupFiles::NotRead => Some("unknown"),
+            Restorability::Yes | Restorability::Unknown(_) => None,
+        };
+        let notes =
+            [foreign.contains(&backup).then_some(FOREIGN), backup.is_damaged.then_some("damaged pages"), answer];
         notes.into_iter().flatten().collect::<Vec<_>>().join("\n")
     };
     // Programs read the columns of `tsv` by their position.

@@ -45,6 +45,10 @@ pub(super) const READERS: &[Reader] = &[
     ),
     Text(refused_login, || owned(&[r#"no pg_hba.conf entry for host "fd00::5", user "a", database "b""#])),
     Text(vip_program, || owned(&[r#"curl -H "Authorization: Bearer abc" --token x https://u:p@h/?api_key=é failed"#])),
+    Text(
+        |text| readers::manifest_status(text, "F").is_ok(),
+        || owned(&["full backup: F\n", "[FormatError] unable to load backup manifest file:\nFormatError: line 1\n"]),
+    ),
 ];
 
 const CONTROLDATA: &str = "Database system identifier:           7277694203142172922

@@ -4,7 +4,7 @@
 use std::fmt;
 
 use super::histories::NOTICE_SECONDS;
-use super::{Backup, Catalog, HistoryEnd, Uncovered, WalRun};
+use super::{Backup, BackupFiles, Catalog, HistoryEnd, Restorability, Uncovered, WalRun};
 use crate::{Lineage, Lsn, Timeline, Wall};
 
 /// What is wrong with one repository, as sentences for the operator.
@@ -67,11 +67,18 @@ impl Catalog {
         self.backups.iter().rfind(|backup| backup.is_in(&own))
     }
 
+    /// The backup from which the cluster's present state would be restored. If none can be, the newest.
+    pub fn last_usable_backup(&self) -> Option<&Backup> {
+        let own = self.own_lineage();
+        let usable = self.backups.iter().rfind(|backup| backup.is_in(&own) && !self.restorability(backup).is_no());
+        usable.or_else(|| self.last_own_backup())
+    }
+
     /// Checks that a backup and unbroken WAL lead to `archived`. A gap after it does not count, because an asynchronous
     /// `archive-push` stores segments out of order.
     pub fn check_reach(&self, archived: Lsn) -> Result<(), Uncovered> {
         let own = self.own_lineage();
-        let backup = self.last_own_backup().ok_or_else(|| match self.backups.is_empty() {
+        let backup = self.last_usable_backup().ok_or_else(|| match self.backups.is_empty() {
             true => Uncovered::NoBackup { stanza: self.stanza.clone() },
             false => Uncovered::NoBackupOnTimeline(own.timeline()),
         })?;
@@ -125,16 +132,37 @@ impl Catalog {
         histories.chain(same_ids.into_iter().map(Foreign::SameId)).collect()
     }
 
+    /// The backup that a new one of this kind would be based on, if its files are not fit for that.
+    ///
+    /// When a second full backup has a bad manifest, the cause is in the database. Replacing each further backup by a
+    /// full one would only fill the repository, so it is left to pgBackRest to refuse that base.
+    pub fn broken_base(&self, kind: &str) -> Option<&Backup> {
+        let fulls = || self.backups.iter().rev().filter(|backup| backup.kind == "full");
+        let is_vain = fulls().take(2).filter(|full| matches!(full.files, BackupFiles::BadManifest(_))).count() == 2;
+        let base = if kind == "diff" { fulls().next() } else { self.backups.last() };
+        base.filter(|base| base.restorability_of_files().is_no() && !is_vain)
+    }
+
     /// Why no backup may expire. pgBackRest counts every backup for the retention, and is sure to keep only the newest.
     pub fn expiry_hold(&self) -> Option<String> {
         if let Some(foreign) = self.foreign_backups().last() {
             return Some(format!("backup {} is another cluster's, and would count for the retention", foreign.label));
         }
         let (own, last) = (self.own_lineage(), self.backups.last()?);
-        let good = self.backups.iter().rfind(|backup| backup.is_in(&own) && !backup.is_damaged).map(|it| &it.label);
+        let answers: Vec<_> = self.backups.iter().map(|backup| (backup, self.restorability(backup))).collect();
+        if let Some((_, unknown)) = answers.iter().rfind(|(_, answer)| matches!(answer, Restorability::Unknown(_))) {
+            return unknown.clone().problem();
+        }
+        let good =
+            answers.iter().rfind(|(it, answer)| *answer == Restorability::Yes && it.is_in(&own) && !it.is_damaged);
         // After an upgrade, the last good one may be of the former major version.
-        let good = good.or(self.former_backups.last().map(|former| &former.label))?;
-        let fault = if last.is_damaged { "has damaged pages" } else { "is not in the cluster's history" };
-        (*good != last.label).then(|| format!("backup {} {fault}, and {good} is the last good one", last.label))
+        let good = good.map(|(it, _)| &it.label).or(self.former_backups.last().map(|former| &former.label))?;
+        let fault = match self.restorability(last) {
+            _ if *good == last.label => return None,
+            Restorability::No(_) => "cannot be restored",
+            _ if last.is_damaged => "has damaged pages",
+            Restorability::Yes | Restorability::Unknown(_) => "is not in the cluster's history",
+        };
+        Some(format!("backup {} {fault}, and {good} is the last good one", last.label))
     }
 }

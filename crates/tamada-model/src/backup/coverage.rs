@@ -58,6 +58,8 @@ pub enum Uncovered {
         backup: String,
         segment: String,
     },
+    /// The backup cannot be restored, or that is unknown. The text is from [`Catalog::restorability`].
+    Unrestorable(String),
     Gap {
         target: RecoveryTarget,
         backup: String,
@@ -139,25 +141,32 @@ impl Catalog {
         Ok((Coverage { plan, caveat: damage(&backup), backup }, end.lsn))
     }
 
-    /// For a damaged backup, the newest good one whose replay passes through it. Otherwise the backup itself.
+    /// For a backup that is damaged or cannot be restored, the newest better one whose replay passes through it.
+    /// Otherwise the backup itself.
     fn good_substitute<'c>(&'c self, backup: &'c Backup, lineage: &Lineage) -> &'c Backup {
-        let stretch = self.stretches(lineage).into_iter().find(|stretch| backup.is_damaged && stretch.includes(backup));
-        let is_good = |other: &Backup| !other.is_damaged && other.stop_lsn <= backup.stop_lsn && other.is_in(lineage);
-        stretch
-            .and_then(|stretch| self.backups.iter().rfind(|it| is_good(it) && stretch.includes(it)))
-            .unwrap_or(backup)
+        let Some(stretch) = self.stretches(lineage).into_iter().find(|it| it.includes(backup)) else { return backup };
+        let passes_through = |other: &&Backup| {
+            other.stop_lsn <= backup.stop_lsn
+                && other.is_in(lineage)
+                && stretch.includes(other)
+                && !self.would_be_misled(other, lineage.timeline())
+        };
+        let earlier = self.backups.iter().rev().filter(passes_through);
+        let best = [backup].into_iter().chain(earlier).min_by_key(|it| (self.restorability(it).is_no(), it.is_damaged));
+        best.filter(|best| !self.restorability(best).is_no()).unwrap_or(backup)
     }
 
-    /// Where the replay of the backup runs out of WAL.
+    /// Where the replay of the backup runs out of WAL, if it is known to be restorable.
     pub(super) fn end_after(&self, backup: &Backup, lineage: &Lineage) -> Result<WalEnd, Uncovered> {
         if self.would_be_misled(backup, lineage.timeline()) {
             return Err(Uncovered::HistoryReplaced(lineage.timeline()));
         }
         let stretch = self.stretches(lineage).into_iter().find(|stretch| stretch.includes(backup));
-        stretch.map(|stretch| stretch.end).ok_or_else(|| Uncovered::BackupLacksWal {
+        let stretch = stretch.ok_or_else(|| Uncovered::BackupLacksWal {
             backup: backup.label.clone(),
             segment: lineage.segment_name(self.segment_size, backup.start_lsn),
-        })
+        })?;
+        self.restorability(backup).problem().map_or(Ok(stretch.end), |why| Err(Uncovered::Unrestorable(why)))
     }
 
     /// A time belongs to another version from that one's backup until this one's next timeline or backup. After a
@@ -235,7 +244,9 @@ impl Catalog {
                 })
             }
             RecoveryTarget::Name(_) => {
-                let oldest_in = |stretch: &Stretch| candidates().find(|backup| stretch.includes(backup));
+                let oldest_in = |stretch: &Stretch| {
+                    candidates().find(|backup| stretch.includes(backup) && !self.restorability(backup).is_no())
+                };
                 Ok(stretches.iter().rev().find_map(oldest_in).unwrap_or(first))
             }
         }
@@ -361,6 +372,7 @@ impl fmt::Display for Uncovered {
                 "the archive lacks WAL that was written during backup {backup}, which began in segment {segment}. \
                  {SEE_RANGES}"
             ),
+            Uncovered::Unrestorable(why) => f.write_str(why),
             Uncovered::Gap { target, backup, segment } => write!(
                 f,
                 "WAL segment {segment} is missing from the archive, between backup {backup} and the target {target}. \

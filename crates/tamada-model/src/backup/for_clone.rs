@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::{Catalog, RecoveryTarget, RestorePlan};
+use super::{Catalog, RecoveryTarget, Restorability, RestorePlan};
 use crate::{Lineage, Lsn, SystemId};
 
 /// How many segments the archive may be behind the primary: those of the default `wal_keep_size`.
@@ -43,7 +43,8 @@ impl Catalog {
             return Err(NotForClone::ArchiveBehind);
         }
         let usable = self.backups.iter().filter(|backup| backup.is_in(leader) && backup.is_in(&archived));
-        let mut usable = usable.filter(|backup| !self.would_be_misled(backup, timeline));
+        let usable = usable.filter(|backup| !self.would_be_misled(backup, timeline));
+        let mut usable = usable.filter(|backup| self.restorability(backup) == Restorability::Yes);
         let backup =
             usable.rfind(|backup| stretch.includes(backup) && !backup.is_damaged).ok_or(NotForClone::NoBackup)?;
         if since(backup.start_lsn) > backup.size.max(QUICK_REPLAY) {

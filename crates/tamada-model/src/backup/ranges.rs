@@ -65,7 +65,8 @@ impl Catalog {
         let ranges_of = |timeline| {
             let lineage = self.lineage(timeline);
             self.stretches(&lineage).into_iter().filter_map(move |stretch| {
-                let mut usable = self.backups.iter().filter(|backup| !self.would_be_misled(backup, timeline));
+                let usable = self.backups.iter().filter(|backup| !self.would_be_misled(backup, timeline));
+                let mut usable = usable.filter(|backup| !self.restorability(backup).is_no());
                 let backup = usable.find(|backup| backup.is_in(&lineage) && stretch.includes(backup))?;
                 Some(RestorableRange { timeline, first_backup: backup.clone(), end: stretch.end })
             })

@@ -27,6 +27,7 @@ fn backup(label: &str, on: u32, segment: u64) -> Backup {
         timeline: timeline(on),
         size: 1,
         is_damaged: false,
+        files: BackupFiles::Present,
     }
 }
 
@@ -425,4 +426,74 @@ fn the_archive_must_reach_what_the_primary_has_archived() {
         assert!(error.contains(&format!("{missing} is missing")), "{error}");
         assert_eq!(catalog.has_segment_before(lsn(end, 0)), has_last);
     }
+}
+
+fn with_files(mut catalog: Catalog, index: usize, files: BackupFiles) -> Catalog {
+    catalog.backups[index].files = files;
+    catalog
+}
+
+#[test]
+fn nothing_relies_on_a_backup_that_cannot_be_restored() {
+    for (files, why) in [
+        (BackupFiles::BadManifest("no checksum".into()), "the manifest of backup B cannot be read (no checksum)"),
+        (BackupFiles::Missing("B".into()), "the files of backup B are missing"),
+        (BackupFiles::Missing("F".into()), "the files of backup F, which B needs, are missing"),
+    ] {
+        let newest = with_files(plain(), 1, files.clone());
+        assert_eq!(newest.restorability(&newest.backups[1]), Restorability::No(why.into()));
+        check(&newest, at(8, 0), "A on 1.");
+        check(&newest, from("B", at(8, 0)), why);
+        assert_eq!(newest.cover_all_wal(timeline(1)).unwrap().0.plan.backup, "A");
+        assert_eq!(newest.plan_clone(newest.system_id, &history(&[], 1), lsn(10, 0)).unwrap().backup, "A");
+        assert_eq!(newest.check_reach(lsn(10, 0)), Ok(()));
+        assert_eq!(newest.expiry_hold().unwrap(), "backup B cannot be restored, and A is the last good one");
+
+        let mut damaged = newest.clone();
+        damaged.backups[0].is_damaged = true;
+        check(&damaged, at(8, 0), "A on 1, Backup A has damaged pages");
+        let holed = Catalog { wal: vec![run(1, 1, 3), run(1, 5, 9)], ..newest.clone() };
+        check(&holed, at(8, 0), why);
+        assert!(holed.check_reach(lsn(10, 0)).is_err());
+        let both = with_files(newest, 0, files.clone());
+        assert_eq!((ranges(&both).len(), both.check_reach(lsn(10, 0))), (0, Err(Uncovered::Unrestorable(why.into()))));
+
+        let oldest = with_files(plain(), 0, files);
+        assert!(matches!(oldest.cover(&at(4, 0), None, time(60, 0)), Err(Uncovered::Unrestorable(_))));
+        check(&oldest, at_name(), "B on 1,");
+        assert_eq!((ranges(&oldest).concat().as_str(), oldest.expiry_hold()), ("1: B to 0/9000900", None));
+    }
+}
+
+#[test]
+fn a_backup_needs_the_wal_that_was_written_during_it() {
+    let holed = Catalog { wal: vec![run(1, 1, 4), run(1, 6, 9)], ..plain() };
+    assert!(holed.restorability(&holed.backups[1]).problem().unwrap().contains("000000010000000000000005"));
+    assert_eq!(holed.expiry_hold().unwrap(), "backup B cannot be restored, and A is the last good one");
+    let (branches, wal) = (vec![branch(2, 1, 5, false, 5)], vec![run(1, 1, 4), run(2, 5, 9)]);
+    check(&Catalog { branches, wal, ..plain() }, at(8, 0), "B on 2.");
+}
+
+#[test]
+fn unknown_holds_the_expiry_and_refuses_all_but_a_disaster_recovery() {
+    let unknown = |index| with_files(plain(), index, BackupFiles::Unknown("timeout".into()));
+    check(&unknown(1), at(8, 0), "it is unknown whether backup B can be restored: timeout");
+    check(&unknown(0), at(8, 0), "B on 1.");
+    for index in 0..2 {
+        assert!(unknown(index).expiry_hold().unwrap().starts_with("it is unknown"));
+        assert_eq!(unknown(index).assuming_present(), plain());
+    }
+    let missing = with_files(plain(), 1, BackupFiles::Missing("B".into()));
+    assert_eq!(missing.clone().assuming_present(), missing);
+}
+
+#[test]
+fn a_broken_base_asks_for_a_full_backup_unless_that_has_not_helped() {
+    let bad = || BackupFiles::BadManifest("no checksum".into());
+    let broken = |catalog: &Catalog| ["diff", "incr"].map(|kind| catalog.broken_base(kind).is_some());
+    let mut catalog = with_files(plain(), 1, bad());
+    assert_eq!([broken(&plain()), broken(&catalog)], [[false; 2], [true; 2]]);
+    assert_eq!(broken(&with_files(catalog.clone(), 0, bad())), [false; 2]);
+    catalog.backups[1].kind = "incr".into();
+    assert_eq!(broken(&catalog), [false, true]);
 }

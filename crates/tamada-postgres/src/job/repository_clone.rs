@@ -57,7 +57,7 @@ impl Postgres {
         if layout.wal_dir().is_some() || !layout.tablespace_mapping().is_empty() {
             return Err(refusal("postgresql.basebackup places the WAL or the tablespaces"));
         }
-        let catalog = self.pgbackrest().catalog_without_tails().await?;
+        let catalog = self.pgbackrest().catalog_for_clone().await?;
         // The leader is asked second, so that its position is not before the end of the archive.
         let mut replication = self.0.connector.connect_replication_to(&leader.host, leader.port).await?;
         let identity = replication_commands::identify(&mut replication).await?;

@@ -1,9 +1,9 @@
 //! The commands that change the repository: they prepare the stanza, take a backup, and expire old ones.
 
-use tamada_model::{Backup, CatalogDepth, SystemId, Wait};
+use tamada_model::{Backup, SystemId, Wait};
 use tokio::sync::watch;
 
-use super::{PgBackRest, TIMEOUT, command, info};
+use super::{PgBackRest, Recheck, TIMEOUT, command, info};
 use crate::process::tool_run::run_in_background;
 use crate::{CancelToken, PgError, Postgres, session_settings};
 
@@ -60,14 +60,19 @@ impl PgBackRest {
         run_in_background("taking a backup", backup, &cancel.watched_by(primary, Wait::Backup), percent).await
     }
 
-    /// `full` if a backup of this kind would depend on one that is not in the cluster's history.
+    /// `full` if a backup of this kind would depend on one that is not in the cluster's history, or is broken.
     async fn kind_with_own_base<'k>(&self, kind: &'k str) -> Result<&'k str, PgError> {
         if kind == "full" {
             return Ok(kind);
         }
-        let catalog = self.read_catalog(self.repository()?, CatalogDepth::BackupsOnly).await.map_err(explain)?;
-        let Some(base) = catalog.unfit_base(kind) else { return Ok(kind) };
-        tracing::info!("taking a full backup instead, because {} is not in the cluster's history", base.label);
+        let mut repository = self.repository()?;
+        let info::Stanza { catalog, references, .. } = self.read_stanza(&mut repository).await.map_err(explain)?;
+        let mut catalog = self.with_own_history(catalog);
+        self.inspect_backups(&repository, &mut catalog, &references, Recheck::All).await;
+        let foreign = catalog.unfit_base(kind).map(|base| format!("{} is not in the cluster's history", base.label));
+        let broken = || catalog.broken_base(kind)?.restorability_of_files().problem();
+        let Some(why) = foreign.or_else(broken) else { return Ok(kind) };
+        tracing::info!("taking a full backup instead, because {why}");
         Ok("full")
     }
 

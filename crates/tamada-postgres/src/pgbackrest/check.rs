@@ -5,11 +5,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use tamada_model::{
-    Backup, Catalog, Cure, Lineage, Lsn, RepositoryCheck, SegmentSize, SystemId, WalBytes, WalPoint, Wall,
+    Backup, Catalog, Cure, Lineage, Lsn, RepositoryCheck, Restorability, SegmentSize, SystemId, WalBytes, WalPoint,
+    Wall,
 };
 use tamada_net::clock::Deadline;
 
-use super::{PgBackRest, Repository, TIMEOUT, archive, info, why_unreadable};
+use super::{PgBackRest, Recheck, Repository, TIMEOUT, info, why_unreadable};
 use crate::connect::StatementTimeout;
 use crate::inspect::history;
 use crate::{PgError, storage, wal};
@@ -50,16 +51,21 @@ impl PgBackRest {
         &self,
         system: Option<SystemId>,
         minimal_wal: Option<WalPoint>,
+        recheck: Recheck,
         now: Wall,
     ) -> Result<RepositoryCheck, PgError> {
         let primary = self.primary().await?;
-        let (catalog, mut check) = match self.inspect_repository(&primary, system, now).await {
+        let incomplete = |why| RepositoryCheck { unrestorable: Some(why), is_incomplete: true, ..Default::default() };
+        let (catalog, mut check) = match self.inspect_repository(&primary, system, recheck, now).await {
             Ok(inspected) => inspected,
             Err(error) => {
-                let why = format!("cannot read the pgBackRest repository: {}", why_unreadable(&error));
-                return Ok(RepositoryCheck { unrestorable: Some(why), is_incomplete: true, ..Default::default() });
+                return Ok(incomplete(format!("cannot read the pgBackRest repository: {}", why_unreadable(&error))));
             }
         };
+        let usable = catalog.last_usable_backup();
+        if let Some(Restorability::Unknown(why)) = usable.map(|backup| catalog.restorability(backup)) {
+            return Ok(incomplete(why));
+        }
         let foreign = catalog.foreign_histories(self.primary().await?.position, now);
         let foreign: Vec<String> = foreign.iter().map(ToString::to_string).collect();
         check.foreign =
@@ -69,13 +75,13 @@ impl PgBackRest {
 
         let archived = primary.archived(catalog.segment_size);
         let minimal_wal = minimal_wal.filter(|point| primary.history.passes_through(*point));
-        let unlogged = minimal_wal.zip(catalog.last_own_backup()).filter(|(point, it)| it.start_lsn <= point.lsn);
+        let unlogged = minimal_wal.zip(usable).filter(|(point, it)| it.start_lsn <= point.lsn);
         let unlogged =
             unlogged.map(|(_, it)| format!("PostgreSQL has run with wal_level=minimal since backup {}", it.label));
         let gap = || catalog.check_reach(archived).err().map(|why| why.to_string());
         if !primary.archives {
             check.unrestorable = Some("archive_mode is off on the primary".to_owned());
-        } else if let Some(why) = check.unrestorable.take().or(unlogged).or_else(gap) {
+        } else if let Some(why) = unlogged.or_else(gap) {
             let cure = if catalog.has_segment_before(archived) { Cure::Backup } else { Cure::BackupIfWalArrives };
             let advice = match cure == Cure::Backup || catalog.backups.is_empty() {
                 true => "",
@@ -105,24 +111,25 @@ impl PgBackRest {
         &self,
         primary: &Primary,
         system: Option<SystemId>,
+        recheck: Recheck,
         now: Wall,
     ) -> Result<(Catalog, RepositoryCheck), PgError> {
         self.write_config().await?;
         let mut repository = self.repository()?;
-        let mut stanza = self.read_stanza(&mut repository).await?;
+        let stanza = self.read_stanza(&mut repository).await?;
         stanza.catalog.check_system(system).map_err(|why| PgError::Misconfigured(why.to_string()))?;
-        let (references, full_backup_bytes) = (std::mem::take(&mut stanza.references), stanza.full_backup_bytes);
+        let full_backup_bytes = stanza.full_backup_bytes;
         repository.deadline = Deadline::after(ARCHIVE_TIMEOUT);
-        let mut catalog = archive::read(&repository, stanza).await?.led_by(&primary.history);
+        let mut catalog = self.read_contents(&repository, stanza, recheck).await?.led_by(&primary.history);
 
         repository.deadline = Deadline::after(TIMEOUT);
         let mut check = RepositoryCheck { segments: catalog.segment_count(), ..RepositoryCheck::default() };
         if let Some(last) = catalog.last_own_backup() {
-            let references = references.get(&last.label).map_or(&[][..], Vec::as_slice);
-            check.unrestorable = removed_backup(&repository, last, references).await?;
-            if last.is_damaged && check.unrestorable.is_none() {
-                check.damaged = Some(damage(&repository, last).await);
-            }
+            check.damaged = match last.restorability_of_files() {
+                Restorability::No(why) => Some(why),
+                _ if last.is_damaged => Some(damage(&repository, last).await),
+                Restorability::Yes | Restorability::Unknown(_) => None,
+            };
             check.short_of_space = lack_of_space(&repository, last, full_backup_bytes).await;
         }
         let late: Vec<_> = catalog.late_runs(now).iter().map(|run| (run.timeline, run.end)).collect();
@@ -133,24 +140,6 @@ impl PgBackRest {
         }
         Ok((catalog, check))
     }
-}
-
-/// `pgbackrest info` lists a backup also when its files have been deleted.
-async fn removed_backup(
-    repository: &Repository,
-    backup: &Backup,
-    references: &[String],
-) -> Result<Option<String>, PgError> {
-    let (directory, label) = (format!("backup/{}", repository.config.stanza), &backup.label);
-    if repository.json(&["repo-ls", &format!("{directory}/{label}/backup.manifest")]).await?["."]["type"] != "file" {
-        return Ok(Some(format!("the files of backup {label} are missing")));
-    }
-    if references.is_empty() {
-        return Ok(None);
-    }
-    let listing = repository.json(&["repo-ls", &directory]).await?;
-    let removed = references.iter().find(|reference| listing[reference.as_str()].is_null());
-    Ok(removed.map(|removed| format!("the files of backup {removed}, which {label} needs, are missing")))
 }
 
 async fn damage(repository: &Repository, backup: &Backup) -> String {

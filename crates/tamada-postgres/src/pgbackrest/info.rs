@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
-use tamada_model::{Backup, Catalog, FormerBackup, Lsn, SegmentSize, SystemId, Wall};
+use tamada_model::{Backup, BackupFiles, Catalog, FormerBackup, Lsn, SegmentSize, SystemId, Wall};
 
 use super::one_line;
 use crate::PgError;
@@ -130,6 +130,7 @@ fn backup(entry: &Value, segment_size: SegmentSize) -> Option<Backup> {
         timeline: segment_size.parse_file_name(entry["archive"]["start"].as_str()?)?.0,
         size: entry["info"]["size"].as_u64()?,
         is_damaged: entry["error"] == true,
+        files: BackupFiles::NotRead,
     })
 }
 

@@ -339,3 +339,68 @@ async fn a_time_before_a_command_on_a_database_or_tablespace_undoes_it() {
     assert_eq!(restore(&a.postgres, &plans[2]).await.unwrap(), JobEnd::Done);
     assert_eq!(links(), 1);
 }
+
+#[tokio::test]
+#[ignore = "make test-all"]
+async fn the_catalog_and_the_plans_agree_with_a_restore_of_each_backup() {
+    let a = Node::primary_with("a", |config, dir| use_repository(config, dir, &dir.join("repo"))).await;
+    pgbackrest(&a, "stanza-create");
+    a.probe().await;
+    (0..2).for_each(|_| pgbackrest(&a, "backup"));
+    let catalog = async || a.postgres.pgbackrest().catalog(CatalogDepth::WithArchive).await.unwrap();
+    let [full, incr]: [Backup; 2] = catalog().await.backups.try_into().unwrap();
+    let target = RecoveryTarget::Lsn(incr.stop_lsn);
+    let succeeds = |script: &str| {
+        let mut shell = Command::new("sh");
+        shell.args(["-ec", script]).current_dir(a.dir().join("repo/backup"));
+        shell.env("F", format!("test/{}", full.label)).env("I", format!("test/{}", incr.label));
+        shell.output().unwrap().status.success()
+    };
+    assert!(succeeds("cp -a test ../../saved"));
+    for (accident, expected) in [
+        ("echo > $I/backup.manifest", [true, true]),
+        ("truncate -s 9000 $I/backup.manifest*", [true, false]),
+        ("truncate -s 9000 $F/backup.manifest*", [false, true]),
+        ("rm $F/backup.manifest*", [false, true]),
+        ("rm -r $F/bundle $F/pg_data", [false, false]),
+        ("rm -r $F", [false, false]),
+        ("rm -r $I", [true, false]),
+        ("true", [true, true]),
+    ] {
+        assert!(succeeds(&format!("rm -r test; cp -a ../../saved test; {accident}")));
+        let catalog = catalog().await;
+        for (backup, expected) in catalog.backups.iter().zip(expected) {
+            let answer = catalog.restorability(backup);
+            assert_eq!([answer == Restorability::Yes, !answer.is_no()], [expected; 2], "{accident}: {answer:?}");
+            let restore = format!(
+                "cd ../..; rm -rf trial; mkdir trial; pgbackrest --config=\"$(ls $PWD/back*.conf)\" --stanza=test \
+                 --pg1-path=$PWD/trial --set={} restore",
+                backup.label
+            );
+            assert_eq!(succeeds(&restore), expected, "{accident}: {}", backup.label);
+        }
+        let covered =
+            catalog.cover(&RestoreRequest { target: target.clone(), set: None, timeline: None }, None, now(&a).await);
+        let newest = [&full, &incr].into_iter().zip(expected).rfind(|(_, is_good)| *is_good).map(|(it, _)| &it.label);
+        assert_eq!(covered.as_ref().ok().map(|it| &it.plan.backup), newest, "{accident}");
+        if let Ok(Coverage { plan, .. }) = covered {
+            a.postgres.check_restore(&plan, None).await.unwrap();
+        }
+    }
+
+    // The answer for an older backup is kept while its manifest looks the same, but a plan does not rely on that.
+    assert!(succeeds(
+        "for f in $F/backup.manifest*; do sed -i s/full/fall/ $f; touch -r ../../saved/${f#test/} $f; done"
+    ));
+    let of_full = RestorePlan { target, backup: full.label.clone(), timeline: Timeline::FIRST };
+    assert_eq!(catalog().await.backups[0].files, BackupFiles::Present);
+    let why = a.postgres.check_restore(&of_full, None).await.unwrap_err().to_string();
+    assert!(why.contains("invalid checksum"), "{why}");
+    assert!(matches!(catalog().await.backups[0].files, BackupFiles::BadManifest(_)));
+
+    assert!(succeeds("chmod 0 $I/backup.manifest*"));
+    let catalog = catalog().await;
+    assert!(
+        matches!(catalog.restorability(&catalog.backups[1]), Restorability::Unknown(why) if why.contains("denied"))
+    );
+}

@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use tamada_model::document::boolean;
 use tamada_model::{Backup, CatalogDepth, Cluster, JobEnd, Mono, SystemId};
 use tamada_net::clock;
-use tamada_postgres::{CancelToken, CopyProgress, PgBackRest, PgError};
+use tamada_postgres::{CancelToken, CopyProgress, PgBackRest, PgError, Recheck};
 use tamada_wire::backup_tasks::{BackupTasks, Claim, Outcome, Reason, Request, Task};
 use tamada_wire::beside::CopyState;
 use tamada_wire::events::one_line;
@@ -227,12 +227,13 @@ impl Work {
         Ok(End::Finished(Outcome { backup, ..self.outcome(None) }))
     }
 
-    /// Whether the repository can restore a commit of this moment.
+    /// Whether the repository can restore a commit of this moment, from its newest backup.
     async fn is_restorable(&self, repository: &PgBackRest) -> Result<bool, PgError> {
         if let JobEnd::Failed(why) = self.context.postgres.archive_current_wal().await? {
             return Err(PgError::Misconfigured(why));
         }
-        Ok(self.checker.check(repository).await?.unrestorable.is_none())
+        let check = self.checker.check(repository, Recheck::All).await?;
+        Ok(check.unrestorable.is_none() && check.damaged.is_none())
     }
 
     fn former_system_ids(&self) -> Vec<SystemId> {
@@ -257,8 +258,7 @@ impl Work {
     /// The repository is checked now, because a backup of the operator's or of another cluster may have come since.
     async fn expire(&self, repository: &PgBackRest) -> Result<End, PgError> {
         if self.cancel.unless_cancelled(self.context.postgres.pgbackrest().expires_automatically()).await? {
-            let check = self.cancel.unless_cancelled(self.checker.check(repository)).await?;
-            // A newest backup that lacks its WAL still counts for the retention, and would push out one that has it.
+            let check = self.cancel.unless_cancelled(self.checker.check(repository, Recheck::All)).await?;
             match check.expiry_held.or(check.unrestorable) {
                 Some(why) if check.is_incomplete => return Err(PgError::Misconfigured(why)),
                 Some(why) => tracing::warn!("no backup expires, because {}", repository.about_repository(why)),

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tamada_model::{Cure, JobEnd, Mono, RepositoryCheck, SystemId, WalPoint};
 use tamada_net::clock;
-use tamada_postgres::{PgBackRest, PgError, Postgres};
+use tamada_postgres::{PgBackRest, PgError, Postgres, Recheck};
 use tamada_process::runner::{AbortOnDrop, Runner};
 use tamada_wire::backup_tasks::{BackupTasks, Check, Task};
 use tamada_wire::events::one_line;
@@ -94,10 +94,10 @@ impl Checker {
         cures
     }
 
-    pub async fn check(&self, repository: &PgBackRest) -> Result<RepositoryCheck, PgError> {
+    pub async fn check(&self, repository: &PgBackRest, recheck: Recheck) -> Result<RepositoryCheck, PgError> {
         let (system, minimal_wal) =
             (self.state().system, *self.minimal_wal.lock().unwrap_or_else(PoisonError::into_inner));
-        repository.check_repository(system, minimal_wal, clock::now().wall).await
+        repository.check_repository(system, minimal_wal, recheck, clock::now().wall).await
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -114,7 +114,7 @@ impl Checker {
         };
         let mut found = Vec::new();
         for repository in &repositories {
-            let mut check = self.check(repository).await?;
+            let mut check = self.check(repository, Recheck::InTurn).await?;
             let RepositoryCheck { unrestorable, foreign, damaged, expiry_held, short_of_space, .. } = &mut check;
             for text in [unrestorable, foreign, damaged, expiry_held, short_of_space].into_iter().flatten() {
                 *text = repository.about_repository(&text);

@@ -81,7 +81,7 @@ impl Planner {
             Some(history) if attempt.source.timeline.is_none() => catalog.following(&history),
             Some(_) | None => catalog,
         };
-        let plan = attempt.choose_backup(&catalog)?;
+        let plan = attempt.choose_backup(&catalog.assuming_present())?;
         let (Attempt { layers, source, .. }, handovers) = (attempt, self.handovers.clone());
         let has_target = source.target_time.is_some();
         let until = if has_target { plan.target.to_string() } else { "the end of the archive".to_owned() };
@@ -242,6 +242,8 @@ impl Attempt<'_> {
         }
         let why = match catalog.cover_all_wal(newest) {
             Ok((coverage, _)) => return Ok(coverage.plan),
+            // An earlier range would lose archived commits, which takes the operator's decision.
+            Err(why @ Uncovered::Unrestorable(_)) => return Err(uncovered(why)),
             Err(why) => why,
         };
         // A recovery cannot wait for WAL that is gone.

@@ -78,6 +78,13 @@ fn each_repository_gets_backups_and_a_damaged_one_expires_nothing() {
     wait_for_events(&cluster, "expiry-held", 1);
     let metrics = cluster.get(0, "/metrics").unwrap().1;
     assert!(metrics.contains("problem=\"backup-damaged\"} 1") && metrics.contains("problem=\"not-restorable\"} 0"));
+
+    // pgBackRest writes this name into a manifest that it cannot read, and exits with 0.
+    cluster.sql(0, "drop table t").unwrap();
+    cluster.sql(0, "create database \"two\nlines\"").unwrap();
+    ctl(&cluster, &["backup"], 0, &["the manifest of backup", "cannot be restored, and", "expire no backup"]);
+    assert_eq!(damage(&cluster), [[false, true, false]; 2]);
+    ctl(&cluster, &["backups"], 0, &["| not restorable |", "The manifest of backup"]);
 }
 
 #[test]
