@@ -1,18 +1,19 @@
 //! Collects the positions and timeline histories from which the core decides whether this member has diverged from the
 //! leader.
 
+mod wal_bytes;
+
 use std::cmp::Ordering;
 use std::time::Duration;
 
 use tamada_model::{
     CommonTimeline, Comparison, ControlState, Divergence, HistoryFile, Lineage, LocalWal, Lsn, POSTGRES_PORT,
-    PostgresConfig, ReadError, StaleHistoryFile, Timeline, TimelineSpan, Upstream, WalPoint,
+    PostgresConfig, ReadError, StaleHistoryFile, Timeline, Upstream, WalPoint,
 };
 use tamada_net::clock::Deadline;
 use tamada_pg_client::Client;
 
 use crate::connect::StatementTimeout;
-use crate::inspect::wal_sample::{self, SegmentPosition, WalSample};
 use crate::inspect::{history, monitor, replication_commands, timeline_fingerprint, waldump};
 use crate::job::stale_histories;
 use crate::{PgError, Postgres};
@@ -69,7 +70,7 @@ impl Postgres {
         let last_wal = match &local_history {
             None => CommonTimeline::Unknown,
             Some(history) => {
-                let common = common_timelines(&local, history, &leader);
+                let common = wal_bytes::common_timelines(&local, history, &leader);
                 self.compare_wal(upstream, session, common, deadline).await?
             }
         };
@@ -263,92 +264,6 @@ impl Postgres {
         }
     }
 
-    async fn compare_wal(
-        &self,
-        from: &Upstream,
-        mut session: Option<Client>,
-        common: Vec<SharedTimeline>,
-        deadline: Deadline,
-    ) -> Result<CommonTimeline, ReadError> {
-        let mut found = CommonTimeline::Unknown;
-        for common in common {
-            match self.compare_wal_on(from, session.take(), common, deadline).await? {
-                CommonTimeline::Other(timeline) => return Ok(CommonTimeline::Other(timeline)),
-                CommonTimeline::Same => found = CommonTimeline::Same,
-                CommonTimeline::Unknown => {}
-            }
-        }
-        Ok(found)
-    }
-
-    async fn compare_wal_on(
-        &self,
-        from: &Upstream,
-        session: Option<Client>,
-        common: SharedTimeline,
-        deadline: Deadline,
-    ) -> Result<CommonTimeline, ReadError> {
-        let Some((host, port)) = self.resolve_host(from).await else { return Ok(CommonTimeline::Unknown) };
-        let Some((mut client, theirs)) =
-            read_leader(deadline, unless_denied(self.end_of_wal(&host, port, session))).await?
-        else {
-            return Ok(CommonTimeline::Unknown);
-        };
-        let Some((place, sample)) = read_local(deadline, self.local_sample(common, theirs)).await? else {
-            return Ok(CommonTimeline::Unknown);
-        };
-        let found =
-            read_leader(deadline, unless_denied(compare_with_leader_wal(&mut client, common, place, &sample))).await?;
-        Ok(found.unwrap_or(CommonTimeline::Unknown))
-    }
-
-    async fn end_of_wal(&self, host: &str, port: u16, session: Option<Client>) -> Result<(Client, EndOfWal), PgError> {
-        let sql = "SELECT pg_size_bytes(current_setting('wal_segment_size')), \
-                   pg_size_bytes(current_setting('wal_block_size')), \
-                   CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_flush_lsn() END";
-        let mut client = match session {
-            Some(client) => client,
-            None => self.0.connector.connect_to(host, port).await?,
-        };
-        let row = client.query_row(sql).await?;
-        Ok((client, EndOfWal { segment: row.number(0), page: row.number(1), end: row.lsn(2) }))
-    }
-
-    /// The last local WAL bytes that the leader should also have; `None` if there are none.
-    async fn local_sample(
-        &self,
-        common: SharedTimeline,
-        theirs: EndOfWal,
-    ) -> Result<Option<(SegmentPosition, WalSample)>, PgError> {
-        let (Some(size), Some(page)) = (theirs.segment, theirs.page) else { return Ok(None) };
-        let ours = match common.end {
-            Some(end) => Some(end),
-            None => self.first_record_end(common, size, page).await?,
-        };
-        // A leader that was just promoted may be behind this member.
-        let end = ours.zip(theirs.end).map(|(ours, theirs)| ours.min(theirs)).filter(|end| *end > common.start);
-        let Some(place) = end.and_then(|end| SegmentPosition::before(end, size)) else { return Ok(None) };
-        let read = move |config: &PostgresConfig| {
-            let from = |timeline| wal_sample::read(&config.data_dir, timeline, place).ok();
-            Ok(common.local_files.into_iter().flatten().find_map(from))
-        };
-        let sample = self.files_quick(read).await?;
-        Ok(sample.filter(|sample| !sample.bytes.is_empty()).map(|sample| (place, sample)))
-    }
-
-    /// `None` if there is no local WAL of that timeline. The file is checked first, because pg_waldump waits five
-    /// seconds for a missing one.
-    async fn first_record_end(&self, common: SharedTimeline, size: u64, page: u64) -> Result<Option<Lsn>, PgError> {
-        let Some(place) = SegmentPosition::at(common.start, size) else { return Ok(None) };
-        let is_here =
-            move |config: &PostgresConfig| Ok(wal_sample::path(&config.data_dir, common.timeline, place).exists());
-        if !self.files_quick(is_here).await? {
-            return Ok(None);
-        }
-        let first = waldump::first_record(self, common.timeline, common.start).await;
-        Ok(first.map(|record| record.end(page)))
-    }
-
     pub(crate) async fn local_history(&self, timeline: Timeline) -> Option<Lineage> {
         self.files_quick(move |config| Ok(history::lineage(&config.data_dir, timeline))).await.ok()?
     }
@@ -475,68 +390,6 @@ impl Postgres {
             tracing::warn!("WAL replay could not be resumed: {}", error.with_causes());
         }
     }
-}
-
-/// A timeline that this member and the leader have in common according to their history files.
-#[derive(Clone, Copy)]
-struct SharedTimeline {
-    timeline: Timeline,
-    start: Lsn,
-    /// This member certainly has its WAL up to here. `None` if it has at most received some.
-    end: Option<Lsn>,
-    /// The timelines whose files hold that WAL. After a fork in the middle of a segment, the next timeline's file has a
-    /// copy.
-    local_files: [Option<Timeline>; 2],
-    leader_files: [Option<Timeline>; 2],
-}
-
-/// The last timeline that both sides were on. If this member may only have received that one, the last one that it has
-/// replayed is added. Timeline 1 needs no check, because there is only one.
-fn common_timelines(local: &LocalPosition, history: &Lineage, leader: &LeaderPosition) -> Vec<SharedTimeline> {
-    let shared = |(ours, theirs): (TimelineSpan, TimelineSpan)| {
-        let (timeline, start, left) = (ours.timeline, ours.fork?.lsn, ours.end.min(theirs.end));
-        let end = match timeline.cmp(&local.timeline) {
-            Ordering::Less => Some(left),
-            Ordering::Equal => Some(left.min(local.written)),
-            Ordering::Greater => None,
-        };
-        let (local_files, leader_files) = ([Some(timeline), ours.child], [Some(timeline), theirs.child]);
-        Some(SharedTimeline { timeline, start, end: end.filter(|end| *end > start), local_files, leader_files })
-    };
-    let mut common: Vec<_> =
-        leader.history.iter().flat_map(|theirs| history.common_spans(theirs)).filter_map(shared).collect();
-    let last = common.pop();
-    last.into_iter().chain(common.into_iter().find(|earlier| earlier.timeline == local.timeline)).collect()
-}
-
-/// Tries each of the leader's candidate files, because only the leader knows which of them exists.
-async fn compare_with_leader_wal(
-    client: &mut Client,
-    common: SharedTimeline,
-    place: SegmentPosition,
-    sample: &WalSample,
-) -> Result<CommonTimeline, PgError> {
-    for timeline in common.leader_files.into_iter().flatten() {
-        let sql = format!(
-            "SELECT encode(pg_read_binary_file('pg_wal/{}', {}, {}, true), 'hex')",
-            place.file_name(timeline),
-            sample.offset,
-            sample.bytes.len(),
-        );
-        if let Some(theirs) = client.query_row(&sql).await?.get(0) {
-            let same = theirs == wal_sample::hex(&sample.bytes);
-            return Ok(if same { CommonTimeline::Same } else { CommonTimeline::Other(common.timeline) });
-        }
-    }
-    Ok(CommonTimeline::Unknown)
-}
-
-/// The leader's WAL segment size, page size and end of WAL.
-#[derive(Clone, Copy)]
-struct EndOfWal {
-    segment: Option<u64>,
-    page: Option<u64>,
-    end: Option<Lsn>,
 }
 
 async fn read_local<T>(deadline: Deadline, read: impl Future<Output = Result<T, PgError>>) -> Result<T, ReadError> {
