@@ -114,6 +114,9 @@ impl Postgres {
             }
         }
         let discarded = self.measure_discarded_wal(&history).await;
+        if self.has_diverged_since_checkpoint(&history).await? {
+            self.crash_recovery(handle).await?;
+        }
         let (markers, major) = (self.0.markers.clone(), self.major());
         let preserved = self.files(move |config| preserve::before_rewind(&config.data_dir, major, &markers)).await;
         if let Err(error) = preserved {
@@ -194,12 +197,22 @@ impl Postgres {
         leader.history.ok_or_else(|| "its timeline history could not be read".to_owned())
     }
 
+    /// Whether the data has diverged on a timeline on which it has no checkpoint yet. Before PostgreSQL 16, pg_rewind
+    /// then looks for that WAL on the checkpoint's timeline, and fails. A checkpoint does no harm past the fork.
+    async fn has_diverged_since_checkpoint(&self, source: &Lineage) -> Result<bool, PgError> {
+        let control = self.0.data.with(|data| data.control.clone()).filter(|_| self.major() < PgMajor::of(16));
+        let control = control.filter(|control| control.checkpoint_timeline < control.min_recovery_end_timeline);
+        let end = control.and_then(|control| Some(Lineage::up_to(control.timeline()?, control.min_recovery_end)));
+        let markers = self.0.markers.clone();
+        let is_intact = self.files(move |config| {
+            Ok(markers.find(Marker::Rewind).is_none() && !config.data_dir.join("backup_label").exists())
+        });
+        Ok(end.is_some_and(|end| !end.is_within(source)) && is_intact.await?)
+    }
+
     /// A crashed standby must not be recovered in single-user mode. PostgreSQL refuses that while `standby.signal`
-    /// exists, but not in a directory that was cloned or rewound and not started since.
-    ///
-    /// The recovery would append a checkpoint to a timeline that this member does not own. If pg_rewind then fails and
-    /// the member starts again, its timeline 1 ends with a record that no other member has. No history file shows this
-    /// and timeline 1 is never compared, so it would later be mixed with another leader's WAL.
+    /// exists, but not in a directory that was cloned or rewound and not started since. The recovery would append a
+    /// checkpoint to a timeline that this member does not own, perhaps before the fork, where no rewind removes it.
     async fn last_shutdown(&self) -> LastShutdown {
         self.refresh_control(Deadline::after(CONTROL_TIMEOUT)).await;
         let state = self.0.data.with(|data| data.control.as_ref().map(|control| control.state));

@@ -576,3 +576,32 @@ async fn delayed_standby_that_has_lost_its_connection_says_so() {
     let facts = b.until("it waits for the delay", |facts| standby(facts).waits_for_delay).await;
     assert_eq!(standby(&facts).local_wal, LocalWal::Replayed, "it still knows how much WAL it has");
 }
+
+/// b crashes between its promotion and its first checkpoint, and comes back as a standby while there is no leader.
+#[tokio::test]
+async fn data_without_a_checkpoint_on_its_timeline_is_rewound() {
+    let a = Node::primary("a").await;
+    let b = Node::standby_of(&a, "b").await;
+    let c = Node::standby_of(&b, "c").await;
+    // The checkpoint after the promotion spreads these pages over minutes.
+    a.sql("CREATE TABLE t AS SELECT generate_series(1, 100000) AS i").await;
+    b.replays_all_of(&a).await;
+    assert_eq!(b.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    b.sql("DELETE FROM t WHERE i > 2").await;
+    c.replays_all_of(&b).await;
+    c.stop_streaming().await;
+    b.sql("DELETE FROM t").await;
+    b.signal(libc::SIGQUIT);
+    let facts = b.until("it is gone", |facts| facts.process == Process::Absent).await;
+    assert_eq!(facts.data.present().unwrap().control.as_ref().unwrap().checkpoint_timeline, Some(Timeline::FIRST));
+    let start = |upstream| Job::StartStandby { upstream, role: Role::Replica, timeout: None };
+    assert_eq!(b.run(start(Upstream::None)).await, JobEnd::Done);
+    assert_eq!(c.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    assert!(c.postgres.checkpoint_after_promote().await.unwrap());
+    c.make_slot(&b).await;
+
+    assert_eq!(b.run(rewind_from(&c)).await, JobEnd::Done);
+    assert_eq!(b.run(start(c.upstream())).await, JobEnd::Done);
+    b.replays_all_of(&c).await;
+    assert_eq!(b.sql("SELECT count(*) FROM t").await.as_deref(), Some("2"));
+}
