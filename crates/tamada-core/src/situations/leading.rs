@@ -204,7 +204,26 @@ fn enforce(view: &View<'_>, cluster: &Arc<Cluster>, lease: HeldLease) -> Step {
     match view.role() {
         Role::Primary | Role::Promoted => promote_again(view, lease),
         Role::StandbyLeader => yield_to_better_member(view, cluster).unwrap_or_else(|| promote(view, cluster, lease)),
-        Role::Replica | Role::Demoted | Role::Uninitialized => promote(view, cluster, lease),
+        Role::Replica | Role::Demoted | Role::Uninitialized => {
+            without_published_wal(view, cluster).unwrap_or_else(|| promote(view, cluster, lease))
+        }
+    }
+}
+
+/// A lock that an earlier agent has won says nothing about today's data: the host may have been put back to a snapshot
+/// before the lock expired. So a member that lacks WAL which was published must pass the checks of a leader race.
+fn without_published_wal(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
+    if view.state.race.won || is_named(view, cluster) || view.wal_position()? >= cluster.status.optime {
+        return None;
+    }
+    unless_eligible(race::check_lag(view, cluster).unwrap_or_else(|| race::health_check(view, cluster, None)))
+}
+
+fn unless_eligible(candidacy: Candidacy) -> Option<Step> {
+    match candidacy {
+        Candidacy::Ask(fact) => Some(Step::gather(fact)),
+        Candidacy::Ineligible(reason, notes) => Some(step_aside(reason, notes)),
+        Candidacy::Eligible(_) => None,
     }
 }
 
@@ -264,11 +283,7 @@ fn promote(view: &View<'_>, cluster: &Cluster, lease: HeldLease) -> Step {
 
 /// After a restore of the DCS the lock may be from the backup, or have been won by the backup's `/sync`.
 fn without_all_commits(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
-    match race::outdated_sync::check(view, cluster).filter(|_| !is_named(view, cluster))? {
-        Candidacy::Ask(fact) => Some(Step::gather(fact)),
-        Candidacy::Ineligible(reason, notes) => Some(step_aside(reason, notes)),
-        Candidacy::Eligible(_) => None,
-    }
+    unless_eligible(race::outdated_sync::check(view, cluster).filter(|_| !is_named(view, cluster))?)
 }
 
 /// A lock can outlast its lease, because an outage of the DCS extends it. But a restore of the DCS looks the same to a
