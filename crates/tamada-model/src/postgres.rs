@@ -586,9 +586,10 @@ pub enum Divergence {
 pub enum ReadError {
     /// The leader is down, starting or unreachable. It may come back with any history, so nothing can be concluded.
     Leader(String),
-    /// The local data is unreadable after a crash or an interrupted rewind, or its server does not respond. The leader
-    /// was not queried.
+    /// The local data is unreadable after a crash or an interrupted rewind, or its server does not respond.
     Local(String),
+    /// The local data is a crashed primary's, and its WAL reaches the point where the leader's history left it.
+    CrashedAtFork,
 }
 
 impl fmt::Display for ReadError {
@@ -596,6 +597,9 @@ impl fmt::Display for ReadError {
         match self {
             ReadError::Leader(why) => write!(f, "the leader cannot be asked: {why}"),
             ReadError::Local(why) => write!(f, "our own data cannot be read: {why}"),
+            ReadError::CrashedAtFork => {
+                f.write_str("our own data cannot be read: PostgreSQL was not shut down cleanly")
+            }
         }
     }
 }
@@ -645,13 +649,14 @@ pub enum StaleHistoryFile {
 }
 
 /// Whether the last timeline that both histories share has the same WAL here and on the leader. Two timelines that
-/// forked at the same LSN have identical history files, so only their WAL distinguishes them.
+/// forked at the same LSN have identical history files, and a snapshot of a primary that runs again writes none, so only
+/// the WAL shows these forks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CommonTimeline {
     Same,
-    /// Two different timelines have this ID.
+    /// The WAL under this ID differs.
     Other(Timeline),
-    /// Not needed, or one side no longer has the WAL.
+    /// One side no longer has the WAL, or may not read it.
     Unknown,
 }
 

@@ -1,6 +1,8 @@
 //! Collects the positions and timeline histories from which the core decides whether this member has diverged from the
 //! leader.
 
+mod crashed_primary;
+mod repository;
 mod wal_bytes;
 
 use std::cmp::Ordering;
@@ -8,15 +10,18 @@ use std::time::Duration;
 
 use tamada_model::{
     CommonTimeline, Comparison, ControlState, Divergence, HistoryFile, Lineage, LocalWal, Lsn, POSTGRES_PORT,
-    PostgresConfig, ReadError, StaleHistoryFile, Timeline, Upstream, WalPoint,
+    PostgresConfig, ReadError, StaleHistoryFile, Timeline, Upstream, WalBytes, WalPoint,
 };
 use tamada_net::clock::Deadline;
 use tamada_pg_client::Client;
 
 use crate::connect::StatementTimeout;
-use crate::inspect::{history, monitor, replication_commands, timeline_fingerprint, waldump};
+use crate::inspect::{control, history, monitor, replication_commands, timeline_fingerprint, waldump};
 use crate::job::stale_histories;
 use crate::{PgError, Postgres};
+
+/// Every checkpoint record is at least this long, and has its checksum within these bytes.
+const CHECKPOINT_LENGTH: u64 = 112;
 
 /// This member's position.
 struct LocalPosition {
@@ -53,7 +58,13 @@ impl Postgres {
 
     /// Reads the local side first. A timeout is attributed to the side that was being read.
     async fn compare(&self, upstream: &Upstream, deadline: Deadline) -> Result<Comparison, ReadError> {
-        let (local, newest, local_history) = read_local(deadline, self.local_timelines(deadline)).await?;
+        let (local, newest, local_history) = match read_local(deadline, self.local_timelines(deadline)).await {
+            Ok(found) => found,
+            Err(_) if deadline.limit(self.has_crashed_at_fork(upstream)).await == Some(Some(true)) => {
+                return Err(ReadError::CrashedAtFork);
+            }
+            Err(unread) => return Err(unread),
+        };
         let local_fingerprint = read_local(deadline, self.timeline_fingerprint(newest)).await?;
         let (leader, session) = read_leader(deadline, self.leader_position(upstream, local.timeline)).await?;
         if read_local(deadline, self.has_unreplayed_wal_past_fork(&local, &leader)).await? {
@@ -73,6 +84,10 @@ impl Postgres {
                 let common = wal_bytes::common_timelines(&local, history, &leader);
                 self.compare_wal(upstream, session, common, deadline).await?
             }
+        };
+        let last_wal = match last_wal {
+            CommonTimeline::Unknown => self.differs_from_repository().map_or(last_wal, CommonTimeline::Other),
+            CommonTimeline::Same | CommonTimeline::Other(_) => last_wal,
         };
         let stale_history = self.stale_history(&local, &leader).await;
         let fingerprints_match = match self.is_stuck() {
@@ -202,20 +217,30 @@ impl Postgres {
         let standby = matches!(control.state, ControlState::ShutDownInRecovery | ControlState::InArchiveRecovery);
         match (control.state, recovered) {
             (_, Some(timeline)) if standby => {
-                // After a rewind, the minimum recovery point may lie in WAL that has not arrived yet, and the local
-                // file holds other data there. So only the checkpoint counts as written. While `backup_label` exists,
-                // not even that does: pg_rewind copies `pg_control` after the WAL.
+                // Until rewound data is consistent, the minimum recovery point may lie in WAL that has not arrived, and
+                // the local file holds other data there. So only the checkpoint counts as written. While `backup_label`
+                // exists, not even that does: pg_rewind copies `pg_control` after the WAL.
                 let rewound = self.files_quick(|config| Ok(config.data_dir.join("backup_label").exists())).await?;
-                let read = control.checkpoint_timeline == Some(timeline) && !rewound;
-                let written = if read { control.checkpoint } else { Lsn::ZERO };
                 let lsn = control.min_recovery_end;
+                let written = match control::value(&control, "Backup start location") {
+                    _ if rewound => Lsn::ZERO,
+                    Some("0/0") => lsn,
+                    _ if control.checkpoint_timeline == Some(timeline) => control.checkpoint,
+                    _ => Lsn::ZERO,
+                };
                 Ok(LocalPosition { timeline, lsn, in_recovery: true, written, end: rewound.then_some(lsn) })
             }
             (ControlState::ShutDown | ControlState::ShutDownInRecovery | ControlState::InArchiveRecovery, _) => {
                 let timeline =
                     control.checkpoint_timeline.ok_or_else(|| impossible("pg_control has no checkpoint timeline"))?;
                 let lsn = control.checkpoint;
-                Ok(LocalPosition { timeline, lsn, in_recovery: false, written: lsn, end: Some(lsn) })
+                Ok(LocalPosition {
+                    timeline,
+                    lsn,
+                    in_recovery: false,
+                    written: lsn + WalBytes::new(CHECKPOINT_LENGTH),
+                    end: Some(lsn),
+                })
             }
             (
                 ControlState::StartingUp

@@ -3,12 +3,14 @@
 //! PostgreSQL runs `restore_command` whenever streaming ends and in every promotion, so a repository that hangs would
 //! delay each failover. The command that a `backup` section implies therefore fails at once unless a flag file exists.
 //! A change of the parameter itself would need a restart on PostgreSQL 13.
+//!
+//! The upstream could not be compared with WAL that it has removed. So the flag waits until the repository has been.
 
 use std::path::Path;
 use std::time::Duration;
 use std::{fs, io};
 
-use tamada_model::{PostgresConfig, Probe, Role, SegmentSize, Timeline};
+use tamada_model::{CommonTimeline, PostgresConfig, Probe, Role, SegmentSize, Timeline};
 use tamada_net::file::Replacement;
 use tamada_process::{child, table};
 
@@ -20,6 +22,8 @@ use crate::{PgError, Postgres, pgbackrest};
 const FLAG: &str = "pg_wal/tamada.wal-missing";
 /// How long a change of the flag waits for an earlier one.
 const TURN_TIMEOUT: Duration = Duration::from_secs(2);
+/// The default `wal_retrieve_retry_interval`.
+const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 /// A postmaster's pid and its `primary_conninfo`.
 type Follower = (i32, String);
@@ -30,6 +34,19 @@ pub(crate) struct MissingWal {
     refused: Option<Follower>,
     /// Whether the flag exists, and under which postmaster that was established.
     flag: Option<(i32, bool)>,
+    local_wal: LocalWal,
+}
+
+/// Whether the repository's WAL continues the local WAL.
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+enum LocalWal {
+    /// It may be this member's own, written as a primary.
+    #[default]
+    Unchecked,
+    BeingCompared,
+    /// It came from an upstream, or the repository shows no difference.
+    Trusted,
+    Differs(Timeline),
 }
 
 /// A standby cluster gets no command: its own repository may hold the timelines of an earlier promotion, which are not
@@ -70,7 +87,66 @@ impl Postgres {
     pub(crate) async fn record_missing_wal(&self, primary_conninfo: &str) -> bool {
         let refused = self.postmaster().map(|postmaster| (postmaster.pid, primary_conninfo.to_owned()));
         self.0.data.with(|data| data.missing_wal.refused = refused);
-        self.update_flag().await == Some(true)
+        self.start_comparison() || self.update_flag().await == Some(true)
+    }
+
+    /// The timeline on which the local WAL was found to differ from the repository's.
+    pub(crate) fn differs_from_repository(&self) -> Option<Timeline> {
+        match self.0.data.with(|data| data.missing_wal.local_wal) {
+            LocalWal::Differs(timeline) => Some(timeline),
+            LocalWal::Unchecked | LocalWal::BeingCompared | LocalWal::Trusted => None,
+        }
+    }
+
+    /// Returns whether the comparison with the repository was due.
+    fn start_comparison(&self) -> bool {
+        let Some(command) = repository_command(&self.config()).filter(|_| self.has_implied_command()) else {
+            return false;
+        };
+        let is_due = self.change_local_wal(LocalWal::Unchecked, LocalWal::BeingCompared);
+        if is_due {
+            let postgres = self.clone();
+            // Ends with the comparison, or when the repository is no longer needed.
+            tokio::spawn(async move {
+                let found = postgres.await_comparison(&command).await;
+                postgres.change_local_wal(LocalWal::BeingCompared, found);
+                postgres.update_flag().await;
+            });
+        }
+        is_due
+    }
+
+    async fn await_comparison(&self, command: &str) -> LocalWal {
+        let mut has_warned = false;
+        while self.0.data.with(|data| data.missing_wal.refused.is_some()) {
+            match self.compare_with_repository(command).await {
+                Ok(CommonTimeline::Other(timeline)) => return LocalWal::Differs(timeline),
+                Ok(CommonTimeline::Same | CommonTimeline::Unknown) => return LocalWal::Trusted,
+                Err(_) if std::mem::replace(&mut has_warned, true) => {}
+                Err(error) => tracing::warn!(
+                    "cannot compare the local WAL with the backup repository, will retry: {}",
+                    error.with_causes()
+                ),
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+        LocalWal::Unchecked
+    }
+
+    /// Returns whether the state was `from`.
+    fn change_local_wal(&self, from: LocalWal, to: LocalWal) -> bool {
+        self.0.data.with(|data| {
+            let state = &mut data.missing_wal.local_wal;
+            let matches = *state == from;
+            if matches {
+                *state = to;
+            }
+            matches
+        })
+    }
+
+    fn has_implied_command(&self) -> bool {
+        self.0.conf.with(|conf| conf.recovery.get("restore_command").is_some_and(|command| is_implied(command)))
     }
 
     /// Also ends a read of the repository that is under way.
@@ -85,7 +161,13 @@ impl Postgres {
         // A receiver has a timeline only after the first message from the upstream.
         if receiver.is_some_and(|receiver| receiver.timeline.is_some()) && !self.is_stuck() {
             self.0.has_unproven_clone.set(false);
-            self.0.data.with(|data| data.missing_wal.refused = None);
+            self.0.data.with(|data| (data.missing_wal.refused, data.missing_wal.local_wal) = (None, LocalWal::Trusted));
+        }
+        if self.role().is_primary() {
+            self.0.data.with(|data| data.missing_wal.local_wal = LocalWal::Unchecked);
+        }
+        if self.0.data.with(|data| data.missing_wal.refused.is_some()) {
+            self.start_comparison();
         }
         if self.flag_change().is_some() {
             let postgres = self.clone();
@@ -96,16 +178,15 @@ impl Postgres {
     /// The wanted state of the flag, if it differs from the known one.
     fn flag_change(&self) -> Option<(i32, bool)> {
         let pid = self.postmaster()?.pid;
-        let (upstream, has_command) = self.0.conf.with(|conf| {
-            let has_command = conf.recovery.get("restore_command").is_some_and(|command| is_implied(command));
-            (conf.recovery.get("primary_conninfo").cloned(), has_command)
-        });
+        let has_command = self.has_implied_command();
+        let upstream = self.0.conf.with(|conf| conf.recovery.get("primary_conninfo").cloned());
         let follower = upstream.filter(|_| self.role() == Role::Replica).map(|upstream| (pid, upstream));
         self.0.data.with(|data| {
             let missing = &mut data.missing_wal;
             missing.refused.take_if(|refused| Some(&*refused) != follower.as_ref());
             let was_set = missing.flag.is_some_and(|(_, is_set)| is_set);
-            let wanted = Some((pid, has_command && missing.refused.is_some()));
+            let wanted =
+                Some((pid, has_command && missing.refused.is_some() && missing.local_wal == LocalWal::Trusted));
             wanted.filter(|_| (has_command || was_set) && wanted != missing.flag)
         })
     }

@@ -78,6 +78,8 @@ pub enum Fault {
     /// The host's disk is copied to a new host, which boots at once. When the fault has ended, the operator keeps one of
     /// the two.
     CloneHost(Host),
+    /// A snapshot of the host's disk is taken when the fault begins, and the host is put back to it when the fault ends.
+    Revert(Host, Snapshot),
     // PostgreSQL
     KillPostgres(Host),
     CrashBackend(Host),
@@ -120,6 +122,13 @@ pub enum Fault {
     RemoteSiteFault(RemoteSiteFault),
     // Operators
     Operator(Operation),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Snapshot {
+    OfDisk,
+    /// A primary runs on for a moment after the revert, and forks its timeline.
+    WithMemory,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -215,6 +224,7 @@ impl Fault {
             | Fault::RewindsFail(host)
             | Fault::LoseWal(host)
             | Fault::CloneHost(host)
+            | Fault::Revert(host, _)
             | Fault::Operator(
                 Operation::Restart(host)
                 | Operation::Remove(host)
@@ -292,6 +302,7 @@ impl Fault {
             | Fault::RewindsFail(_)
             | Fault::LoseWal(_)
             | Fault::CloneHost(_)
+            | Fault::Revert(..)
             | Fault::Net(_)
             | Fault::FalseAlarm(_)
             | Fault::OnLeader(_)

@@ -17,6 +17,8 @@ pub enum ModelMutant {
     StaleSwapAccepted,
     /// Diverged data is removed before there is a source to clone from.
     RemovedBeforeCopy,
+    /// A divergence check compares only the history files.
+    WalNotCompared,
     /// A fast failover goes ahead although `/config` has changed since the leader enabled it.
     EnabledForAnyConfig,
     /// A detachment ends the WAL receiver, but leaves `primary_conninfo`.

@@ -36,6 +36,7 @@ use node::Node;
 
 pub use crate::wal::WriteId;
 pub use commit::SyncNames;
+pub use faults::DiskSnapshot;
 pub use logical::Decoded;
 pub use recycle::Received;
 

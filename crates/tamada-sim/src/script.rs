@@ -146,7 +146,9 @@ impl Script {
     pub fn may_not_retain_wal(&self, host: Host) -> bool {
         let original = self.twins().filter(|twins| twins.clone == host).map_or(host, |twins| twins.original);
         let loses_wal = |planned: &PlannedFault| match planned.fault {
-            Fault::Operator(Operation::Tag { host: target, .. }) | Fault::LoseWal(target) => target == original,
+            Fault::Operator(Operation::Tag { host: target, .. })
+            | Fault::LoseWal(target)
+            | Fault::Revert(target, _) => target == original,
             _ => false,
         };
         self.nofailover.contains(&original) || self.faults.iter().any(loses_wal)

@@ -7,6 +7,7 @@ mod fast_failover;
 mod lost_locks;
 mod membership;
 mod rare;
+mod reverts;
 mod sites;
 pub mod two_sites;
 
@@ -25,6 +26,8 @@ pub const FAST_FAILOVER: u64 = 1 << 48;
 pub const TWO_SITES: u64 = 1 << 49;
 /// The bit that gives the agents IDs, and adds clones, removals and the replacement of synchronous standbys.
 pub const MEMBERSHIP: u64 = 1 << 50;
+/// The bit that puts hosts back to snapshots.
+pub const REVERTS: u64 = 1 << 51;
 /// The tests use run numbers below this one. New kinds of cluster start here, so that those runs stay the same.
 const FIRST_FRESH: u64 = 1 << 16;
 
@@ -142,6 +145,9 @@ pub fn script(seed: u64) -> Script {
         membership::add(seed, &mut script);
     }
     script.faults.extend(lost_locks::faults(seed, &script));
+    if seed & REVERTS != 0 {
+        reverts::add(seed, &mut script);
+    }
     script.faults.retain(|planned| planned.at < faults_end);
     // No agent warns the consumer about a manual promotion.
     let manual = |planned: &PlannedFault| matches!(planned.fault, Fault::Operator(Operation::PgCtlPromote(_)));
@@ -154,13 +160,13 @@ pub fn script(seed: u64) -> Script {
 
 /// Maps a run number to a seed whose high bits select the kind of cluster. The kinds alternate, and about half use
 /// synchronous replication. In every second block of 2,048 numbers, those also use `fast_failover`. A fifth of the
-/// fresh numbers has two sites, and another has changes of membership. A number that already has high bits is its own
+/// fresh numbers has two sites, another has changes of membership, and a third has reverts. A number that already has high bits is its own
 /// seed.
 pub fn seed_for(number: u64) -> u64 {
     if number >> 40 != 0 {
         return number;
     }
-    let fresh = if number >= FIRST_FRESH { [TWO_SITES, MEMBERSHIP, 0, 0, 0][(number % 5) as usize] } else { 0 };
+    let fresh = if number >= FIRST_FRESH { [TWO_SITES, MEMBERSHIP, REVERTS, 0, 0][(number % 5) as usize] } else { 0 };
     let number = number | fresh | (number >> 4 & 1) << 45;
     let seed = match number % 8 {
         0 => number | 1 << 40,

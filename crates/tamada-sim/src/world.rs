@@ -65,6 +65,8 @@ pub struct World {
     pub(crate) operator: rescue::Operator,
     pub(crate) leadership: leadership::Leadership,
     membership: membership::Membership,
+    /// By the number of the fault that reverts to it.
+    snapshots: std::collections::BTreeMap<usize, crate::postgres::DiskSnapshot>,
     /// The time by which the cluster must have recovered.
     deadline: Moment,
     /// Taken out during a check, so that the invariants can borrow the `World`.
@@ -236,6 +238,7 @@ impl World {
             operator: rescue::Operator::default(),
             leadership: leadership::Leadership::default(),
             membership: membership::Membership::new(script.members, twins),
+            snapshots: Default::default(),
             deadline: Moment::new(script.faults_end + script.recovery_timeout),
             invariants: Some(Box::new(Invariants::new(&script))),
             events: 0,

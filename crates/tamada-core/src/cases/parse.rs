@@ -330,13 +330,16 @@ pub fn schedule(tokens: &mut Tokens<'_>, now: Now) -> Schedule {
 /// - With WAL that was received but not replayed: `… at 0/5000, received tl 5, …`
 /// - A leader that is not promoted yet: `… leader in recovery tl 4 …`
 /// - With the local timeline's fingerprint: `… fingerprint tl 2 a1`
-/// - Errors: `leader cannot be queried: no answer`, `local data cannot be read: no such file`
+/// - Errors: `leader cannot be queried: no answer`, `local data cannot be read: no such file`, `crashed at the fork`
 pub fn divergence(tokens: &mut Tokens<'_>) -> Divergence {
     if tokens.eat("leader cannot be queried:") {
         return Divergence::ReadError(ReadError::Leader(tokens.rest().to_owned()));
     }
     if tokens.eat("local data cannot be read:") {
         return Divergence::ReadError(ReadError::Local(tokens.rest().to_owned()));
+    }
+    if tokens.eat("crashed at the fork") {
+        return Divergence::ReadError(ReadError::CrashedAtFork);
     }
     let in_recovery = tokens.eat("standby");
     assert!(in_recovery || tokens.eat("primary"), "expected `standby` or `primary`");

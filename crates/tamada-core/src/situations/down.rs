@@ -3,7 +3,9 @@
 
 use std::sync::Arc;
 
-use tamada_model::{Cluster, ControlState, DataDirInfo, FailoverKind, Job, PgMajor, RemoteMember, Role, Upstream};
+use tamada_model::{
+    Cluster, ControlState, DataDirInfo, Divergence, FailoverKind, Job, PgMajor, ReadError, RemoteMember, Role, Upstream,
+};
 
 use crate::rules::divergence::follow_check::{FollowPermission, Target, detached_findings, may_follow, target};
 use crate::rules::divergence::rewind::{
@@ -19,7 +21,7 @@ use crate::types::decision::{
 use crate::types::state::{DemotionMode, RestartAs, Rewind, StateUpdate};
 use crate::types::status_message::status_message;
 use crate::types::upgrade::UpgradeStatus;
-use crate::types::view::View;
+use crate::types::view::{CompareWith, View};
 
 use super::busy::{Renewal, renew};
 
@@ -184,7 +186,7 @@ fn as_standby(view: &View<'_>, cluster: &Cluster, present: &DataDirInfo) -> Step
     if view.has_unfinished_rewind() {
         return interrupted_rewind(view, cluster);
     }
-    if let Some(step) = crash_recovery(view, cluster, present) {
+    if let Some(step) = crash_recovery(view, present) {
         return step;
     }
     let check = check_divergence(view, cluster);
@@ -265,24 +267,18 @@ fn start(view: &View<'_>, cluster: &Cluster, present: &DataDirInfo) -> Start {
     Start::Now(decision.notes(control_note(present)).notes(notes))
 }
 
-/// Runs crash recovery in single-user mode, once, on a primary that was not shut down cleanly, if pg_rewind may be
-/// needed or the cluster has no leader.
-fn crash_recovery(view: &View<'_>, cluster: &Cluster, present: &DataDirInfo) -> Option<Step> {
-    let dirty = present.control.as_ref().is_some_and(|control| control.state.is_dirty_primary());
-    let useful = cluster.is_unlocked() || view.postgres().can_rewind;
-    (dirty && useful).then(|| single_user(view, present)).flatten()
-}
-
-fn single_user(view: &View<'_>, present: &DataDirInfo) -> Option<Step> {
-    if !may_recover(view, present) {
+/// Runs crash recovery in single-user mode, once, to prepare a crashed primary for pg_rewind.
+///
+/// It writes a checkpoint, so the comparison must have shown that the WAL reaches the leader's fork. Any other crashed
+/// primary starts as a standby, which writes nothing. Its host may have been put back to a snapshot: a checkpoint would
+/// fork its timeline where no history file shows it, and put it ahead of members that have the later commits.
+fn crash_recovery(view: &View<'_>, present: &DataDirInfo) -> Option<Step> {
+    let is_at_fork = view.divergence(CompareWith::Leader) == Some(&Divergence::ReadError(ReadError::CrashedAtFork));
+    // Rewound or cloned data recovers from its `backup_label` instead.
+    let recovers_from_label = present.backup_label && present.major >= Some(PgMajor::of(15));
+    if !is_at_fork || !view.postgres().can_rewind || view.state.start.crash_recovery_tried || recovers_from_label {
         return None;
     }
     let decision = Decision::run(Job::CrashRecovery, Reason::CrashRecovery).update(StateUpdate::CrashRecoveryTried);
     Some(decision.notes(control_note(present)).into())
-}
-
-/// Crash recovery is tried once. Rewound or cloned data recovers from its `backup_label` instead.
-fn may_recover(view: &View<'_>, present: &DataDirInfo) -> bool {
-    let recovers_from_label = present.backup_label && present.major >= Some(PgMajor::of(15));
-    !view.state.start.crash_recovery_tried && !recovers_from_label
 }

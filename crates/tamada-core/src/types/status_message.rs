@@ -96,9 +96,7 @@ fn with_leader(reason: &Reason, me: &str) -> Option<String> {
             )
         }
         Reason::TimelineIdCollision { leader, timeline } => {
-            format!(
-                "waiting for reinitialize: this member and {leader} have different timelines with the same ID {timeline}"
-            )
+            format!("waiting for reinitialize: this member and {leader} have different WAL on timeline {timeline}")
         }
         Reason::PastLeadersRecovery { leader, .. } => {
             format!("waiting for reinitialize: this member has WAL that a point-in-time recovery of {leader} abandoned")

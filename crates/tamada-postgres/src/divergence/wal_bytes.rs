@@ -1,4 +1,8 @@
 //! Compares the last bytes of the local WAL with the leader's.
+//!
+//! Equal positions do not prove equal histories, on any timeline. With archiving, every shutdown checkpoint begins a
+//! segment. So a snapshot of a primary that runs again and stops can end exactly where the real primary did, without the
+//! commits in between. The two records differ, because each points to its predecessor and has a checksum.
 
 use std::cmp::Ordering;
 
@@ -12,6 +16,7 @@ use crate::inspect::waldump;
 use crate::{PgError, Postgres};
 
 impl Postgres {
+    /// Only the first of `common` can show that the WAL is the same, because the others are its ancestors.
     pub(super) async fn compare_wal(
         &self,
         from: &Upstream,
@@ -19,15 +24,14 @@ impl Postgres {
         common: Vec<SharedTimeline>,
         deadline: Deadline,
     ) -> Result<CommonTimeline, ReadError> {
-        let mut found = CommonTimeline::Unknown;
+        let mut last = None;
         for common in common {
             match self.compare_wal_on(from, session.take(), common, deadline).await? {
-                CommonTimeline::Other(timeline) => return Ok(CommonTimeline::Other(timeline)),
-                CommonTimeline::Same => found = CommonTimeline::Same,
-                CommonTimeline::Unknown => {}
+                other @ CommonTimeline::Other(_) => return Ok(other),
+                found @ (CommonTimeline::Same | CommonTimeline::Unknown) => last = last.or(Some(found)),
             }
         }
-        Ok(found)
+        Ok(last.unwrap_or(CommonTimeline::Unknown))
     }
 
     async fn compare_wal_on(
@@ -113,35 +117,37 @@ pub(super) struct SharedTimeline {
 }
 
 /// The last timeline that both sides were on. If this member may only have received that one, the last one that it has
-/// replayed is added. Timeline 1 needs no check, because there is only one.
+/// replayed is added.
 pub(super) fn common_timelines(
     local: &LocalPosition,
     history: &Lineage,
     leader: &LeaderPosition,
 ) -> Vec<SharedTimeline> {
     let shared = |(ours, theirs): (TimelineSpan, TimelineSpan)| {
-        let (timeline, start, left) = (ours.timeline, ours.fork?.lsn, ours.end.min(theirs.end));
+        let (timeline, start, left) = (ours.timeline, ours.start(), ours.end.min(theirs.end));
         let end = match timeline.cmp(&local.timeline) {
             Ordering::Less => Some(left),
             Ordering::Equal => Some(left.min(local.written)),
             Ordering::Greater => None,
         };
         let (local_files, leader_files) = ([Some(timeline), ours.child], [Some(timeline), theirs.child]);
-        Some(SharedTimeline { timeline, start, end: end.filter(|end| *end > start), local_files, leader_files })
+        SharedTimeline { timeline, start, end: end.filter(|end| *end > start), local_files, leader_files }
     };
     let mut common: Vec<_> =
-        leader.history.iter().flat_map(|theirs| history.common_spans(theirs)).filter_map(shared).collect();
+        leader.history.iter().flat_map(|theirs| history.common_spans(theirs)).map(shared).collect();
     let last = common.pop();
     last.into_iter().chain(common.into_iter().find(|earlier| earlier.timeline == local.timeline)).collect()
 }
 
-/// Tries each of the leader's candidate files, because only the leader knows which of them exists.
+/// Tries each of the leader's candidate files. Only the leader knows which of them exists, and one that it has never
+/// needed may be a recycled segment.
 async fn compare_with_leader_wal(
     client: &mut Client,
     common: SharedTimeline,
     place: SegmentPosition,
     sample: &WalSample,
 ) -> Result<CommonTimeline, PgError> {
+    let mut found = CommonTimeline::Unknown;
     for timeline in common.leader_files.into_iter().flatten() {
         let sql = format!(
             "SELECT encode(pg_read_binary_file('pg_wal/{}', {}, {}, true), 'hex')",
@@ -149,12 +155,13 @@ async fn compare_with_leader_wal(
             sample.offset,
             sample.bytes.len(),
         );
-        if let Some(theirs) = client.query_row(&sql).await?.get(0) {
-            let same = theirs == wal_sample::hex(&sample.bytes);
-            return Ok(if same { CommonTimeline::Same } else { CommonTimeline::Other(common.timeline) });
+        match client.query_row(&sql).await?.get(0) {
+            Some(theirs) if theirs == wal_sample::hex(&sample.bytes) => return Ok(CommonTimeline::Same),
+            Some(_) => found = CommonTimeline::Other(common.timeline),
+            None => {}
         }
     }
-    Ok(CommonTimeline::Unknown)
+    Ok(found)
 }
 
 /// The leader's WAL segment size, page size and end of WAL.

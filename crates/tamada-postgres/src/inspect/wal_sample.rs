@@ -5,6 +5,7 @@
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use tamada_model::{Lsn, Timeline, WalBytes};
@@ -16,6 +17,15 @@ const LENGTH: usize = 8 * 1024;
 pub(crate) struct WalSample {
     pub offset: usize,
     pub bytes: Vec<u8>,
+}
+
+impl WalSample {
+    /// Whether another copy of the segment has the same bytes.
+    pub fn is_in(&self, segment: &Path) -> io::Result<bool> {
+        let mut bytes = vec![0; self.bytes.len()];
+        File::open(segment)?.read_exact_at(&mut bytes, self.offset as u64)?;
+        Ok(bytes == self.bytes)
+    }
 }
 
 /// A WAL segment, and the length of the part of it that lies before some position.

@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use tamada_model::{Control, ControlState, Lsn, ShutdownPosition, Timeline, WalBytes};
+use tamada_model::{Control, ControlState, Lsn, ShutdownPosition, Timeline, WalBytes, WalPoint};
 use tamada_process::child;
 use tamada_process::child::Output;
 
@@ -85,6 +85,21 @@ pub(crate) async fn first_record(postgres: &Postgres, timeline: Timeline, start:
 pub(crate) async fn has_record_in(postgres: &Postgres, timeline: Timeline, files: Range<Lsn>) -> Result<bool, PgError> {
     let output = run(postgres, timeline, files.start, &["-e", &files.end.to_string(), "-n", "1"]).await?;
     Ok(output.stdout.lines().any(|line| parse(line).is_some()))
+}
+
+/// Whether the last record ends exactly at `end`. One that begins before the previous page or in another segment is not
+/// found.
+pub(crate) async fn ends_at(postgres: &Postgres, end: WalPoint) -> bool {
+    let search = async {
+        let page = postgres.0.data.with(|data| data.control.as_ref().and_then(control::page_size))?;
+        let (segment, last) = (postgres.segment_size()?, end.lsn.bytes().checked_sub(1)?);
+        let from = Lsn::new((last - last % page).saturating_sub(page).max(last - last % segment));
+        // pg_waldump waits five seconds for a missing file.
+        postgres.files_from(from).await.ok()?.get(&end.timeline)?;
+        let output = run(postgres, end.timeline, from, &[]).await.ok()?;
+        output.stdout.lines().rev().find_map(parse).map(|record| record.aligned_end(page, segment))
+    };
+    search.await == Some(end.lsn)
 }
 
 /// The record that begins exactly at `lsn`.

@@ -1,7 +1,8 @@
 //! Brings a crashed primary to a clean shutdown without accepting connections.
 //!
 //! pg_rewind needs a target that was shut down cleanly. A single-user server replays the WAL and shuts down. It
-//! archives nothing, because its WAL may not belong to the cluster's history.
+//! archives nothing, because its WAL does not belong to the cluster's history: only data that has reached the leader's
+//! fork may be recovered in this way.
 
 use std::collections::BTreeMap;
 

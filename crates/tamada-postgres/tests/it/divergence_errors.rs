@@ -16,12 +16,23 @@ async fn crashed_primary_is_a_local_error() {
     let (a, b) = diverged().await;
     a.signal(libc::SIGQUIT);
     a.until("it is gone", |facts| facts.process == Process::Absent).await;
-    let with_leader = divergence(&a, &b).await;
+    assert_eq!(divergence(&a, &b).await, Divergence::ReadError(ReadError::CrashedAtFork));
     b.run(Job::Stop(fast_stop())).await;
-    for found in [with_leader, divergence(&a, &b).await] {
-        let Divergence::ReadError(ReadError::Local(why)) = &found else { panic!("{found:?}") };
-        assert_eq!(why, "PostgreSQL was not shut down cleanly");
-    }
+    let found = divergence(&a, &b).await;
+    let Divergence::ReadError(ReadError::Local(why)) = &found else { panic!("{found:?}") };
+    assert_eq!(why, "PostgreSQL was not shut down cleanly");
+}
+
+#[tokio::test]
+async fn a_crashed_primary_whose_successor_has_all_its_wal_is_at_the_fork() {
+    let a = Node::primary("a").await;
+    let b = Node::standby_of(&a, "b").await;
+    a.sql("CREATE TABLE t ()").await;
+    b.replays_all_of(&a).await;
+    a.signal(libc::SIGQUIT);
+    a.until("it is gone", |facts| facts.process == Process::Absent).await;
+    assert_eq!(b.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    assert_eq!(divergence(&a, &b).await, Divergence::ReadError(ReadError::CrashedAtFork));
 }
 
 #[tokio::test]

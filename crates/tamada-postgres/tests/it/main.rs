@@ -28,6 +28,7 @@ mod promote;
 mod repository;
 mod restore;
 mod restore_storage;
+mod reverted;
 mod rewind;
 mod rewind_idle_primary;
 mod session;

@@ -10,7 +10,7 @@ use tamada_model::*;
 use crate::node::{Node, TIMEOUT};
 
 /// In place of pgBackRest, a script logs each request, hangs if the file `hangs` exists, and copies from `archive`.
-fn with_repository(config: &mut PostgresConfig, dir: &Path) {
+pub fn with_repository(config: &mut PostgresConfig, dir: &Path) {
     let program = dir.join("pgbackrest");
     let script = format!(
         "#!/bin/sh\nshift $(($# - 2)); echo $1 >> {0}/requests\ntest -e {0}/hangs && sleep 600\ncp {0}/archive/$1 $2\n",

@@ -3,7 +3,6 @@
 use tamada_model::SynchronousMode;
 
 use super::one_primary::intervention_grace_period;
-use crate::wal::Branch;
 use crate::world::World;
 use crate::{Host, Moment};
 
@@ -27,12 +26,4 @@ pub fn may_ignore_failsafe(twin: Host, primary: Host, world: &World) -> bool {
 /// If the keys of a leader that is cut off vanish early, its twin takes the last renewal for its own.
 pub fn follows_vanished_keys(one: Host, other: Host, vanished_until: Option<Moment>, world: &World) -> bool {
     world.pg.twin_of(one) == Some(other) && vanished_until.is_some_and(|until| world.now < until)
-}
-
-/// The copy of a primary continues its timeline, if only with the checkpoint of a crash recovery. No history file shows
-/// that fork, so no agent can find it.
-pub fn has_forked_a_timeline(world: &World) -> bool {
-    let wal = world.pg.wal();
-    let keeps_id = |branch: &Branch| branch.parent.is_some_and(|(parent, _)| wal.timeline(parent) == branch.timeline);
-    world.script.twins().is_some() && wal.branches().iter().any(keeps_id)
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use tamada_model::Job;
 
-use super::{CheckResult, Violation, clones};
+use super::{CheckResult, Violation};
 use crate::Host;
 use crate::postgres::{PgEvent, RemovedBy};
 use crate::world::World;
@@ -42,8 +42,7 @@ impl DataKept {
             .any(|point| wal.is_ancestor(*had, point));
         // Such data is renamed, not removed.
         let aside = matches!(by, RemovedBy::AbandonBootstrap | RemovedBy::SetAside);
-        let is_forked = world.pg.twin_of(*host).is_some() && clones::has_forked_a_timeline(world);
-        if elsewhere || aside || is_forked || *by == RemovedBy::Manual || self.allowed.contains(host) {
+        if elsewhere || aside || *by == RemovedBy::Manual || self.allowed.contains(host) {
             return Ok(());
         }
         let detail = format!("{} removed its data, although no other member has all its WAL", host.name());

@@ -45,7 +45,6 @@ impl OnePrimary {
             }
             // A manual promotion can pick a timeline ID that another member picks too.
             PgEvent::MixedHistories { .. } if self.had_manual_promotion => Ok(()),
-            PgEvent::MixedHistories { .. } if clones::has_forked_a_timeline(world) => Ok(()),
             // The standby keeps connecting to its configured upstream, which may have moved to another history since.
             PgEvent::MixedHistories { host, .. } if has_stale_view(*host, world) => Ok(()),
             // The agent has not had time to probe yet.

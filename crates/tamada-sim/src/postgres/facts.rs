@@ -13,6 +13,7 @@ use tamada_model::{
 use super::commit::SyncNames;
 use super::node::{Connection, Control, Files, Node, Phase, Recovery, Server};
 use super::{Net, PgModel};
+use crate::mutant::ModelMutant;
 use crate::wal::{BranchId, Point};
 use crate::{Host, Moment};
 
@@ -335,20 +336,44 @@ impl PgModel {
         }
     }
 
-    /// Reads the local position first. If that fails, the leader is not queried.
+    fn leader_position(
+        &self,
+        host: Host,
+        files: &Files,
+        leader: &Upstream,
+        net: &mut dyn Net,
+    ) -> Result<(Host, Point), &'static str> {
+        let upstream = self.host_of(leader).ok_or("it has no address")?;
+        let reached = net.delay(host, upstream).is_some() && net.delay(upstream, host).is_some();
+        let leader = self.node(upstream);
+        let end = leader.point().filter(|_| reached && leader.is_responsive()).ok_or("it does not answer")?;
+        match leader.files().is_some_and(|remote| remote.system_id != files.system_id) {
+            true => Err("it has another system ID"),
+            false => Ok((upstream, end)),
+        }
+    }
+
+    /// Compares timeline IDs and LSNs only.
+    fn has_crashed_at_fork(&self, host: Host, leader: &Upstream, net: &mut dyn Net) -> Option<bool> {
+        let node = self.node(host);
+        let is_readable = node.server.is_none() && !node.faults.hung;
+        let files = node.files().filter(|files| is_readable && files.control.state.is_dirty_primary())?;
+        let (_, end) = self.leader_position(host, files, leader, net).ok()?;
+        let own = self.wal.timeline(files.end.0);
+        let fork = self.wal.history(end.0).into_iter().find(|(timeline, _)| *timeline == own);
+        Some(own != self.wal.timeline(end.0) && fork.is_none_or(|(_, fork)| files.end.1 >= fork))
+    }
+
     fn compare_with(&self, host: Host, leader: &Upstream, net: &mut dyn Net) -> Result<Comparison, ReadError> {
         let ours = |why: &str| ReadError::Local(why.to_owned());
         let leaders = |why: &str| ReadError::Leader(why.to_owned());
-        let local = self.local_position(host).map_err(ours)?;
+        let local = self.local_position(host).map_err(|why| match self.has_crashed_at_fork(host, leader, net) {
+            Some(true) => ReadError::CrashedAtFork,
+            Some(false) | None => ours(why),
+        })?;
         let files = self.node(host).files().ok_or_else(|| ours("there is no data"))?;
-        let upstream = self.host_of(leader).ok_or_else(|| leaders("it has no address"))?;
-        let reached = net.delay(host, upstream).is_some() && net.delay(upstream, host).is_some();
+        let (upstream, end) = self.leader_position(host, files, leader, net).map_err(leaders)?;
         let leader = self.node(upstream);
-        let end = leader.point().filter(|_| reached && leader.is_responsive());
-        let end = end.ok_or_else(|| leaders("it does not answer"))?;
-        if leader.files().is_some_and(|remote| remote.system_id != files.system_id) {
-            return Err(leaders("it has another system ID"));
-        }
         let unready = leader.recovery().is_some().then(|| "the leader is still in recovery".to_owned());
         let leader_timeline = self.wal.timeline(end.0);
         let behind = local.timeline < leader_timeline;
@@ -446,15 +471,14 @@ impl PgModel {
         let timeline = self.wal.timeline(named);
         let replayed = self.wal.on_timeline(local.timeline, (named, left)).filter(|_| timeline > local.timeline);
         let candidates = [Some((timeline, left)), replayed.map(|(_, left)| (local.timeline, left))];
-        let mut found = CommonTimeline::Unknown;
+        let mut last = None;
         for (timeline, left) in candidates.into_iter().flatten() {
             match self.wal_of(timeline, left, files, local, leader, kept_from) {
-                CommonTimeline::Other(timeline) => return CommonTimeline::Other(timeline),
-                CommonTimeline::Same => found = CommonTimeline::Same,
-                CommonTimeline::Unknown => {}
+                other @ CommonTimeline::Other(_) => return other,
+                found @ (CommonTimeline::Same | CommonTimeline::Unknown) => last = last.or(Some(found)),
             }
         }
-        found
+        last.unwrap_or(CommonTimeline::Unknown)
     }
 
     /// A replayed timeline is identified by the end of the local WAL, and one that was only received by its first
@@ -480,7 +504,7 @@ impl PgModel {
         };
         match end {
             None => CommonTimeline::Unknown,
-            Some(_) if timeline == Timeline::FIRST => CommonTimeline::Unknown,
+            Some(_) if self.config.mutation.has(ModelMutant::WalNotCompared) => CommonTimeline::Unknown,
             Some(end) if self.wal.is_ancestor((branch, end), leader) => CommonTimeline::Same,
             Some(_) => CommonTimeline::Other(timeline),
         }
@@ -504,10 +528,11 @@ impl PgModel {
         let files = node.files().filter(|_| !node.faults.hung).ok_or("pg_control could not be read")?;
         let control = &files.control;
         let (checkpointed, checkpoint) = (control.checkpoint_timeline, control.checkpoint);
-        let as_primary = Local { timeline: checkpointed, lsn: checkpoint, in_recovery: false, written: checkpoint };
+        let written = control.checkpoint_end.unwrap_or(checkpoint);
+        let as_primary = Local { timeline: checkpointed, lsn: checkpoint, in_recovery: false, written };
         match (control.state, control.min_recovery) {
             (ControlState::ShutDownInRecovery | ControlState::InArchiveRecovery, Some((timeline, lsn))) => {
-                let written = if checkpointed == timeline { checkpoint } else { Lsn::ZERO };
+                let written = if files.backup_label { Lsn::ZERO } else { lsn };
                 Ok(Local { timeline, lsn, in_recovery: true, written })
             }
             (ControlState::ShutDown | ControlState::ShutDownInRecovery | ControlState::InArchiveRecovery, _) => {

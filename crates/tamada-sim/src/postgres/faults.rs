@@ -4,9 +4,16 @@ use std::time::Duration;
 
 use tamada_model::{ControlState, StopMode};
 
-use super::node::{Data, Phase, Signal, Supervisor};
-use super::{PgEvent, PgModel, RemovedBy, StepKind};
+use super::node::{Data, Files, Phase, Signal, Supervisor};
+use super::{PgEvent, PgModel, RemovedBy, StepKind, SyncNames};
 use crate::{Host, Moment};
+
+#[derive(Debug)]
+pub struct DiskSnapshot {
+    data: Data,
+    sync: SyncNames,
+    commits_wait: bool,
+}
 
 impl PgModel {
     /// SIGKILL to the postmaster and all of its children.
@@ -38,15 +45,29 @@ impl PgModel {
         self.node_mut(host).supervisor = Supervisor::new();
     }
 
-    /// Takes a snapshot of the disk. A running server's data needs crash recovery there.
-    pub fn copy_disk(&mut self, from: Host, to: Host) {
-        let mut data = self.node(from).data.clone();
+    /// A running server's data needs crash recovery in the snapshot.
+    pub fn snapshot(&self, host: Host) -> DiskSnapshot {
+        let node = self.node(host);
+        let mut data = node.data.clone();
         if let Data::Files(files) = &mut data {
             files.slots.values_mut().for_each(|slot| slot.active = false);
         }
-        let (sync, commits_wait) = (self.node(from).sync.clone(), self.node(from).commits_wait);
-        let node = self.node_mut(to);
-        (node.data, node.sync, node.commits_wait) = (data, sync, commits_wait);
+        DiskSnapshot { data, sync: node.sync.clone(), commits_wait: node.commits_wait }
+    }
+
+    /// The host must be off.
+    pub fn install(&mut self, host: Host, snapshot: DiskSnapshot) {
+        let node = self.node_mut(host);
+        (node.data, node.sync, node.commits_wait) = (snapshot.data, snapshot.sync, snapshot.commits_wait);
+    }
+
+    /// A primary's data runs for a moment without an agent, and is stopped.
+    pub fn run_unnoticed(&mut self, host: Host, now: Moment) {
+        self.now = now;
+        let is_primary = |files: &Files| !files.standby_signal && !files.backup_label && !files.is_new;
+        if self.node(host).files().is_some_and(is_primary) && self.has_intact_data(host) {
+            self.run_single_user(host);
+        }
     }
 
     /// The host is up again, with no server running yet.

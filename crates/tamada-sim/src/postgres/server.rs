@@ -21,6 +21,7 @@ impl PgModel {
         let fails = self.start_will_fail(host);
         self.next_pid += 1;
         let (pid, launched) = (self.next_pid, self.now);
+        let own_end = self.node(host).point().map(|(branch, end)| (self.wal.timeline(branch), end));
         let node = self.node_mut(host);
         node.incarnation += 1;
         node.supervisor.timeline.set(None);
@@ -35,9 +36,8 @@ impl PgModel {
             (false, false) => ControlState::StartingUp,
         };
         if signal {
-            // PostgreSQL writes this before it replays anything. From now on the data is a standby's.
-            let checkpoint = (files.control.checkpoint_timeline, files.control.checkpoint);
-            files.control.min_recovery.get_or_insert(checkpoint);
+            // A primary's data is consistent only at the end of its WAL. From now on the data is a standby's.
+            files.control.min_recovery = files.control.min_recovery.or(own_end);
         }
         files.slots.values_mut().for_each(|slot| slot.active = false);
         let recovery = signal.then(|| Recovery { wrong_timeline, ..Recovery::new(files) });

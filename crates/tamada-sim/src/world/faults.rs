@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use tamada_core::Event;
+use tamada_model::MemberName;
 
 use super::{Resume, SimEvent, World};
 use crate::dcs::DcsModel;
-use crate::fault::{AffectedHosts, Cue, DeletedKey, Fault, Operation, RemoteSiteFault, Trigger};
+use crate::fault::{AffectedHosts, Cue, DeletedKey, Fault, Operation, RemoteSiteFault, Snapshot, Trigger};
 use crate::member::RunState;
 use crate::net::{Endpoint, LinkFault, Rule};
 use crate::{Host, Moment};
@@ -72,6 +73,7 @@ impl World {
             }
             Fault::StepWallClock(host, by) => self.members[host.0].clock.wall_error += by,
             Fault::CloneHost(_) => self.clone_host(),
+            Fault::Revert(host, _) => drop(self.snapshots.insert(number, self.pg.snapshot(host))),
             Fault::KillPostgres(host) => self.with_pg(|pg, now, _| pg.kill_postmaster(host, now)),
             Fault::CrashBackend(host) => self.with_pg(|pg, now, _| pg.crash_backend(host, now)),
             Fault::FreezePostgres(host) => self.pg.freeze(host),
@@ -121,6 +123,7 @@ impl World {
             Fault::Suspend(host) => self.wake(host),
             Fault::PowerOff(host) => self.power_on(host),
             Fault::CloneHost(_) => self.notice_clone(),
+            Fault::Revert(host, kind) => self.revert(number, host, kind),
             Fault::Blackout => {
                 let mut parts: Vec<Resume> = self.hosts().map(Resume::Host).collect();
                 parts.push(Resume::Dcs);
@@ -271,6 +274,24 @@ impl World {
         };
         if self.hosts().any(has_all) {
             self.pg.wipe_data(host, self.now);
+        }
+    }
+
+    /// Reverts only a member on whose data no guarantee rests, because another one is the primary and does not list it in
+    /// `/sync`. No agent can know what a member has confirmed since its snapshot.
+    fn revert(&mut self, number: usize, host: Host, kind: Snapshot) {
+        let is_listed = self.sync_key().is_some_and(|sync| sync.includes(&MemberName::new(host.name())));
+        let has_leader = self.lock_holder().is_some_and(|leader| leader != host && self.pg.is_writable(leader));
+        let Some(snapshot) = self.snapshots.remove(&number).filter(|_| has_leader && !is_listed) else { return };
+        let was_on = self.members[host.0].host_state != RunState::Off;
+        self.power_off(host);
+        self.trace.record(self.now, Some(host), || "is put back to its snapshot".into());
+        self.pg.install(host, snapshot);
+        if kind == Snapshot::WithMemory {
+            self.with_pg(|pg, now, _| pg.run_unnoticed(host, now));
+        }
+        if was_on {
+            self.power_on(host);
         }
     }
 

@@ -50,7 +50,7 @@ impl World {
 
     pub(super) fn clone_host(&mut self) {
         let Twins { original, clone } = self.membership.twins.expect("the script has the fault");
-        self.pg.copy_disk(original, clone);
+        self.pg.install(clone, self.pg.snapshot(original));
         self.membership.present |= 1 << clone.0;
         // The data directory holds the last dynamic configuration.
         let setup = self.members[original.0].setup.clone();

@@ -6,6 +6,7 @@ mod membership;
 mod partitions;
 mod power_loss;
 mod promotions;
+mod reverts;
 mod seeds;
 mod sites;
 mod stalled_standbys;

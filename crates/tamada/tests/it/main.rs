@@ -66,6 +66,7 @@ mod recipes;
 mod refusals;
 mod repair;
 mod rest_tls;
+mod reverted;
 mod router;
 mod slots;
 mod stalled_replica;

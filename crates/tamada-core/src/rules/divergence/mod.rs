@@ -6,7 +6,7 @@
 //! ```
 //!
 //! A member can follow the leader only if all its WAL is in the leader's history: L is not past the switch point S. A
-//! former primary has also written a shutdown checkpoint, which is harmless only if it ends exactly at S.
+//! former primary has also written a shutdown checkpoint, which is harmless only if the leader has that record too.
 //!
 //! A timeline ID does not identify a timeline:
 //!
@@ -20,6 +20,9 @@
 //! that there is nothing to do when both servers are on the same ID. This module therefore compares the switch points
 //! too, and where those are equal, the first WAL record of the timeline. The leader eventually recycles that WAL, so it
 //! publishes the record's checksum in the DCS as the timeline fingerprint.
+//!
+//! A snapshot of a primary that runs again forks its timeline without any history file. So the last bytes of the local
+//! WAL are compared too, on every timeline, and a difference counts as a collision that pg_rewind would miss.
 
 pub mod follow_check;
 pub mod rewind;
@@ -132,7 +135,8 @@ fn lost_evidence(view: &View<'_>, facts: &Comparison) -> Option<Timeline> {
         return None;
     }
     let (ours, theirs) = facts.local_history.as_ref()?.common_spans(facts.leader_history.as_ref()?).last()?;
-    ours.fork.and(theirs.fork).map(|_| ours.timeline)
+    // A later timeline whose only link to the leader's is timeline 1 has diverged in the ordinary way.
+    (ours.fork.and(theirs.fork).is_some() || facts.newest_timeline == Timeline::FIRST).then_some(ours.timeline)
 }
 
 /// The fingerprint of the leader's timeline, from its member key or from `/status`.
@@ -224,8 +228,10 @@ fn passed_recovery_point(facts: &Comparison) -> Option<Lsn> {
 }
 
 fn by_fork(facts: &Comparison, leader: &Lineage) -> DivergenceResult {
-    let ends_at = |fork| facts.local_lsn < fork && facts.shutdown_checkpoint_end == Some(fork);
-    let can_continue = facts.in_recovery || leader.switch_point(facts.local_timeline).is_some_and(ends_at);
+    // A snapshot of a stopped primary ends before the fork, if that primary was started again.
+    let has_checkpoint = |(end, fork)| end == fork || end < fork && facts.common_timeline == CommonTimeline::Same;
+    let end_and_fork = facts.shutdown_checkpoint_end.zip(leader.switch_point(facts.local_timeline));
+    let can_continue = facts.in_recovery || end_and_fork.is_some_and(has_checkpoint);
     match Lineage::up_to(facts.local_timeline, facts.local_lsn).is_within(leader) {
         true if can_continue => DivergenceResult::NotDiverged,
         false if passed_recovery_point(facts).is_some() => DivergenceResult::BeyondRewind(facts.local_timeline),

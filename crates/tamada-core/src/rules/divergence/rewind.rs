@@ -303,10 +303,10 @@ fn rewindable(view: &View<'_>) -> Rewindable {
     let target = if with_source { CompareWith::Source } else { CompareWith::Leader };
     match view.divergence(target) {
         None => Rewindable::NeedsComparison(target),
-        Some(Divergence::ReadError(ReadError::Local(_))) if view.has_unfinished_rewind() => Rewindable::Yes(None),
-        Some(Divergence::ReadError(unread @ (ReadError::Leader(_) | ReadError::Local(_)))) => {
-            Rewindable::NotYet(unread.to_string())
+        Some(Divergence::ReadError(ReadError::Local(_) | ReadError::CrashedAtFork)) if view.has_unfinished_rewind() => {
+            Rewindable::Yes(None)
         }
+        Some(Divergence::ReadError(unread)) => Rewindable::NotYet(unread.to_string()),
         Some(Divergence::Compared(facts)) => {
             match if with_source { classify(facts) } else { classify_in_cluster(view, facts) } {
                 DivergenceResult::NotDiverged if with_source && !view.has_unfinished_rewind() => {

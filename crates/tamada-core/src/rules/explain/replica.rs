@@ -25,7 +25,7 @@ pub(super) fn explain(reason: &Reason, view: &View<'_>) -> Option<Text> {
             Unusable::PartlyRewound => format!("pg_rewind left the data directory inconsistent{}", rewind_error(view)),
             Unusable::NeverConsistent => "the data needs WAL of an abandoned timeline to become consistent".into(),
             Unusable::TimelineIdCollision(timeline) => format!(
-                "this member and the leader have different timelines with the same ID {timeline}, so the data is set aside"
+                "this member and the leader have different WAL on timeline {timeline}, so the data is set aside"
             ),
             Unusable::MissedUpgrade => {
                 "this member was absent when the cluster changed its major version, so the data is set aside".into()
@@ -43,7 +43,7 @@ pub(super) fn explain(reason: &Reason, view: &View<'_>) -> Option<Text> {
                 .hint(unless_rewound())
         }
         Reason::TimelineIdCollision { leader, .. } => why(format!(
-            "PostgreSQL would mix the two timelines if it followed {leader}, and no rewind is possible; this member has no \
+            "PostgreSQL would mix the two histories if it followed {leader}, and no rewind is possible; this member has no \
              upstream until it is reinitialized"
         ))
         .hint(clone_remedy(view)),
@@ -83,7 +83,7 @@ fn inconclusive_check(leader: &MemberName, reason: &str, view: &View<'_>) -> Tex
     let leader_failed = match view.divergence(CompareWith::Leader) {
         Some(Divergence::ReadError(ReadError::Leader(_))) => true,
         Some(Divergence::Compared(facts)) => is_primary && facts.leader_unready.is_some(),
-        Some(Divergence::ReadError(ReadError::Local(_))) | None => false,
+        Some(Divergence::ReadError(ReadError::Local(_) | ReadError::CrashedAtFork)) | None => false,
     };
     match standstill::held_replay(view) {
         _ if collision_beyond_rewind(view).is_some() => text.hint(clone_remedy(view)),
