@@ -593,6 +593,8 @@ fn position(tokens: &mut Tokens<'_>, record: &mut Member, status: &mut PeerStatu
 fn member_fields(tokens: &mut Tokens<'_>, record: &mut Member) -> bool {
     if tokens.eat("stopped") {
         record.state = Some("stopped".into());
+    } else if tokens.eat("start failed") {
+        record.state = Some("start failed".into());
     } else if tokens.eat("data") {
         record.data = tamada_model::DataState::ALL.into_iter().find(|state| tokens.eat(state.text()));
     } else if tokens.eat("logins fail") {

@@ -231,6 +231,26 @@ fn strict_mode_blocks_commits_until_a_standby_returns() {
     assert_eq!(cluster.sql(other, "select count(*) from t").as_deref(), Ok("1"));
 }
 
+/// Unless a busy machine needs longer for the former primary's start than commits may wait.
+#[test]
+fn a_switchover_between_two_databases_commits_nothing_alone() {
+    let mut cluster = TestCluster::new(DcsKind::Etcd, 2);
+    cluster.start_all();
+    let old = cluster.wait_for_cluster(1);
+    let new = 1 - old;
+    configure(&cluster, &serde_json::json!({"synchronous_mode": "quorum"}));
+    wait("the other is synchronous", || cluster.listed("/quorum").eq([new]).then_some(()));
+    cluster.sql(old, "create table t (n int)").expect("commits are acknowledged");
+    let began = clock();
+    let response = cluster.start_switchover(old, new);
+    wait("a commit is acknowledged", || cluster.sql(new, "insert into t values (1)").ok());
+    let is_in_time = began.elapsed() < Duration::from_secs(9);
+    assert_eq!(response.recv().unwrap().expect("it answers").0, 200);
+    let log = cluster.log(new);
+    assert!(!is_in_time || !log.contains("Assigning synchronous_standby_names to None"), "{log}");
+    wait("the former primary is synchronous", || cluster.listed("/quorum").eq([old]).then_some(()));
+}
+
 #[test]
 fn a_report_on_the_only_standby_does_not_make_a_new_leader_commit_alone() {
     let mut cluster = TestCluster::new(DcsKind::Etcd, 3);

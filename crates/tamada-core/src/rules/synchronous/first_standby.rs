@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
-use tamada_model::{Cluster, Live, Member, MemberName, Mono, Role};
+use tamada_model::{Cluster, Live, Member, MemberName, Mono, Role, State};
 
 use crate::rules::divergence::rewind::is_on_other_timeline;
 use crate::rules::fast_failover::forbids_streaming;
-use crate::rules::stall;
+use crate::rules::{stall, switchover};
 use crate::types::decision::Note;
 use crate::types::state::AgentState;
 use crate::types::view::View;
@@ -16,8 +16,10 @@ use super::{SyncStep, SyncView, candidates, sites};
 
 /// How long a new leader's commits wait for a running standby to connect, outside strict mode.
 const TIMEOUT: Duration = Duration::from_secs(1);
-/// How long they wait for one that makes progress.
+/// How long they wait for one that makes progress, or for the former primary after a switchover.
 pub const LIMIT: Duration = Duration::from_secs(10);
+/// The end of [`LIMIT`] is left for the next HA cycle, and for the writes that release the commits.
+const RELEASE_TIME: Duration = Duration::from_secs(1);
 /// A standby publishes its positions every `loop_wait`. It makes no progress if they do not change for this much longer.
 const PROGRESS_MARGIN: Duration = Duration::from_secs(2);
 /// How long the checkpoint after a promotion waits for a synchronous standby. A rewind waits for that checkpoint.
@@ -28,8 +30,8 @@ const MAX_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 impl SyncView<'_> {
     /// A standby follows a promotion only when it has replayed the WAL that it has. If the new leader did not wait, the
-    /// first commits would be asynchronous, and no member could take over. A former primary takes too long to wait for,
-    /// unless it has connected already.
+    /// first commits would be asynchronous, and no member could take over. A former primary is waited for after a
+    /// switchover, and otherwise only if it has connected already.
     ///
     /// The standby need not be listed: commits wait for those that are, until it has replaced them.
     ///
@@ -42,17 +44,36 @@ impl SyncView<'_> {
             state.leader.tenure.primary_since()
         }?;
         let waits = self.candidates.is_empty()
-            && self.view.now.mono.since(since) < LIMIT
+            && self.view.now.mono.since(since) + RELEASE_TIME < LIMIT
             && self.parameter.holds_commits()
             && self.key_is_safe()
             && self.cluster.members.iter().any(|(name, member)| {
-                self.will_stream(name, member, since) || self.is_ahead_of_its_key(name, member, since)
+                self.will_stream(name, member, since)
+                    || self.is_returning(name, member)
+                    || self.is_ahead_of_its_key(name, member, since)
             });
         waits.then(|| SyncStep { write: None, notes: vec![Note::info("Waiting for a synchronous standby to connect")] })
     }
 
     fn keeps_crashing(&self) -> bool {
         self.view.postgres().overdue.iter().any(stall::is_crash_loop)
+    }
+
+    /// The member has handed the lock over to this one, and its agent is restarting it as a standby.
+    fn is_returning(&self, name: &MemberName, member: &Member) -> bool {
+        let restart = [State::Stopping, State::Stopped, State::Starting, State::Running];
+        self.view.state.leader.handed_over_by.as_ref() == Some(name)
+            && member.agent.is_some_and(|agent| agent != agent.exited())
+            && restart.iter().any(|state| member.state.as_deref() == Some(state.text()))
+            && member.stuck.is_none()
+            && self.may_confirm(name, member)
+    }
+
+    fn may_confirm(&self, name: &MemberName, member: &Member) -> bool {
+        *name != self.view.me.name
+            && !member.tags.nosync()
+            && !member.tags.nostream()
+            && sites::allows(self.view, self.cluster, name)
     }
 
     /// A listed standby has connected, and its member key does not show a running replica yet. Removing it from `/sync`
@@ -74,11 +95,7 @@ impl SyncView<'_> {
 
     fn will_stream(&self, name: &MemberName, member: &Member, promoted_at: Mono) -> bool {
         let view = self.view;
-        let is_usable = *name != view.me.name
-            && member.role == Some(Role::Replica)
-            && candidates::is_eligible(member)
-            && !member.tags.nostream()
-            && sites::allows(view, self.cluster, name);
+        let is_usable = member.role == Some(Role::Replica) && member.is_running() && self.may_confirm(name, member);
         let mut senders = view.live().into_iter().flat_map(|live| &live.replication);
         let has_work = member.replay_lsn < member.receive_lsn
             || senders.any(|sender| sender.state == "catchup" && name.is_application(&sender.application_name));
@@ -89,9 +106,25 @@ impl SyncView<'_> {
     }
 }
 
+/// The former leader, if it has released the free lock on request, and this member has all its WAL. It then restarts as
+/// a standby at once, and needs no rewind. An agent that stops releases the lock in the same way, but without a request.
+pub fn handed_over_by(view: &View<'_>) -> Option<MemberName> {
+    let cluster = view.cluster()?;
+    let is_requested = cluster.failover.as_ref().is_some_and(|request| switchover::is_imminent(view, &request.value));
+    let has_all_wal = cluster.shutdown_timeline().is_some() && view.wal_position() >= Some(cluster.status.optime);
+    super::active(view.settings, cluster)?.leader.clone().filter(|_| is_requested && has_all_wal)
+}
+
 /// Whether queries keep this member from streaming while the primary has no synchronous standby.
 pub fn must_unblock_replay(view: &View<'_>, cluster: &Cluster) -> bool {
     view.live().and_then(Live::standby).is_some_and(|standby| standby.replay_conflict.is_some())
+        && is_awaited(view, cluster)
+}
+
+/// Whether a new leader's commits may be waiting for this member. Its first attempt to connect can precede the creation
+/// of its slot, and PostgreSQL makes the next one only after `wal_retrieve_retry_interval`.
+pub fn is_awaited_by_new_leader(view: &View<'_>, cluster: &Cluster) -> bool {
+    cluster.leader_member().is_some_and(|leader| leader.checkpoint_after_promote == Some(false))
         && is_awaited(view, cluster)
 }
 
@@ -123,7 +156,7 @@ fn is_awaited(view: &View<'_>, cluster: &Cluster) -> bool {
         && !others.filter_map(|name| cluster.member(name)).any(follows_leader)
 }
 
-/// Whether the checkpoint after a promotion waits for a member that may become the first synchronous standby.
+/// Whether the checkpoint after a promotion waits for the first synchronous standby, or for the release of commits.
 ///
 /// The checkpointer loads no configuration during an immediate checkpoint, so a parameter that was empty would not come
 /// into force until its end, and commits that wait for a standby in vain would not be released. In strict mode the
@@ -136,7 +169,7 @@ pub fn postpones_checkpoint(view: &View<'_>, cluster: &Cluster) -> bool {
         && !view.settings.synchronous_mode_strict
         && cluster.active_pitr().is_none()
         && view.state.leader.tenure.primary_since().is_some_and(|since| view.now.mono.since(since) < delay)
-        && cluster.members.iter().any(|(name, member)| *name != view.me.name && !member.tags.nosync())
+        && (commits_wait || cluster.members.iter().any(|(name, member)| *name != view.me.name && !member.tags.nosync()))
         && !candidates.iter().any(|candidate| candidate.ready)
 }
 

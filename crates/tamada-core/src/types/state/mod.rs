@@ -93,6 +93,8 @@ pub struct JobFailure {
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct LeaderState {
     pub tenure: Tenure,
+    /// The former leader, if this tenure began with a switchover in synchronous mode.
+    pub handed_over_by: Option<MemberName>,
     /// Empty except while a new primary's commits may wait for its first standby.
     pub replay_progress: ReplayProgress,
     /// The data that the failover to this member may lose; `None` if no loss is known.
