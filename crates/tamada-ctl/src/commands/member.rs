@@ -125,7 +125,26 @@ async fn perform(ctx: &mut Context, named: &mut NamedCluster, target: &Target) -
     remove_node(ctx, named, target).await?;
     record(ctx, named, target).await?;
     claim::keep_for_agents(ctx, false);
-    wait(ctx, named, timeout, |now| plan::remainder(now, name)).await
+    await_departure(ctx, named, name).await
+}
+
+/// Until the member has left `/sync`, a failover can make it the leader. Only another switchover ends that.
+async fn await_departure(ctx: &mut Context, named: &mut NamedCluster, name: &MemberName) -> Result<(), Failure> {
+    let timeout = plan::departure_timeout(named);
+    let deadline = Deadline::after(timeout);
+    let leads = |now: &NamedCluster| now.cluster.leader_name() == Some(name);
+    loop {
+        wait(ctx, named, timeout, |now| plan::remainder(now, name).filter(|_| !leads(now))).await?;
+        if !leads(named) {
+            return Ok(());
+        }
+        if deadline.has_passed() {
+            let failure = Failure::Command(format!("{name} has become the leader during its removal"));
+            return Err(failure.with_hints([ctx.see_why(&named.scope)]));
+        }
+        progress(ctx, format_args!("{name} has become the leader, and switches over"));
+        switch_over(ctx, named, name).await?;
+    }
 }
 
 /// Reads the cluster until `awaited` names nothing more to wait for.

@@ -197,3 +197,34 @@ pub fn live_and_dead_members_are_removed(mut cluster: TestCluster) {
 fn live_and_dead_members_are_removed_on_etcd() {
     live_and_dead_members_are_removed(TestCluster::with_short_ttl(DcsKind::Etcd, 3));
 }
+
+#[test]
+#[ignore = "make test-all"]
+fn a_member_that_takes_over_during_its_removal_switches_over() {
+    let mut cluster = TestCluster::new(DcsKind::Etcd, 2);
+    cluster.start_all();
+    let first = cluster.wait_for_cluster(1);
+    cluster.configure(first, &json!({"synchronous_mode": true, "ttl": 600}));
+    let removed = wait("a synchronous standby", || cluster.listed("/sync").next());
+    // A frozen agent publishes no `nosync`, so the member stays in `/sync`.
+    cluster.freeze_agent(removed);
+    let (name, output) = (cluster.members[removed].name.clone(), cluster.base.join("removal"));
+    let mut command = cluster.command(&cluster.base.join("tamada"));
+    command.args(["ctl", "-c"]).arg(cluster.config(first)).args(["member", "remove", &name, "--force"]);
+    command.stdout(fs::File::create(&output).unwrap());
+    let mut removal = cluster.client_machine().run_blocking(move || command.spawn()).unwrap();
+    let prints = |text: &str| wait(text, || fs::read_to_string(&output).unwrap().find(text));
+    prints("to leave the synchronous standbys");
+    cluster.stop(first);
+    cluster.thaw_agent(removed);
+    prints("has become the leader, and switches over");
+    cluster.start(first);
+    // On a busy machine the former leader may return too late for that switchover.
+    if !removal.wait().unwrap().success() {
+        wait("the removal is repeated", || {
+            cluster.ctl(first, &["member", "remove", &name, "--force"]).0.find("Success:")
+        });
+    }
+    assert_exits(&mut cluster, removed);
+    assert_eq!(cluster.wait_for_cluster(0), first);
+}

@@ -142,7 +142,8 @@ pub fn find(named: &NamedCluster, nodes: &[Node], word: &str) -> Result<Target, 
             return Err(failure.with_hints([format!("give one of these addresses: {}", addresses.join(", "))]));
         }
     };
-    Ok(Target { is_database: databases.contains(&name) || remainder(named, &name).is_some(), name, node })
+    let is_counted_on = cluster.leader_name() == Some(&name) || remainder(named, &name).is_some();
+    Ok(Target { is_database: databases.contains(&name) || is_counted_on, name, node })
 }
 
 /// What to wait for while the leader changes. Without a leader, any member may have the only copy of a commit.
@@ -271,13 +272,11 @@ pub fn warnings(named: &NamedCluster, nodes: &[Node], target: &Target) -> Vec<St
     warnings
 }
 
-/// What to wait for until the cluster no longer counts on the member.
+/// What to wait for until the cluster no longer counts on a member that is not the leader.
 pub fn remainder(named: &NamedCluster, name: &MemberName) -> Option<String> {
     let (cluster, slot) = (&named.cluster, name.slot_name());
     let leader_knows_roster = cluster.leader_member().is_some_and(|leader| leader.agent.is_some());
-    Some(if cluster.leader_name() == Some(name) {
-        format!("{name}, which has become the leader, to be replaced")
-    } else if named.mode().synchronous && cluster.sync.as_ref().is_some_and(|sync| sync.value.includes(name)) {
+    Some(if named.mode().synchronous && cluster.sync.as_ref().is_some_and(|sync| sync.value.includes(name)) {
         format!("{name} to leave the synchronous standbys")
     } else if cluster.member(name).is_some() {
         format!("{name} to stop")
