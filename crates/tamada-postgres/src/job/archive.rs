@@ -20,16 +20,11 @@ impl Postgres {
     /// # Errors
     /// The WAL may still be only in `pg_wal`.
     pub(super) async fn save_unarchived_wal(&self, handle: &JobHandle) -> Result<(), PgError> {
-        self.copy_or_archive_wal(handle).await?;
-        self.move_unsaved_wal(handle).await
-    }
-
-    /// Like [`Self::archive_ready`], but copies first, which is faster.
-    async fn copy_or_archive_wal(&self, handle: &JobHandle) -> Result<(), PgError> {
+        // Copying is faster than archiving.
         if self.has_unarchived_wal().await? && self.keep_unarchived_wal(Keep::Copy).await.is_err() {
             self.archive_ready(handle).await;
         }
-        Ok(())
+        self.move_unsaved_wal(handle).await
     }
 
     /// For the WAL that could be neither copied nor archived.
@@ -56,7 +51,7 @@ impl Postgres {
             .await
     }
 
-    /// Archives or keeps the segments marked `.ready`, which a rewind or a single-user recovery would lose.
+    /// Archives or keeps the segments marked `.ready`, which a rewind or a restore would lose.
     pub(super) async fn archive_ready(&self, handle: &JobHandle) {
         let Some(command) = self.archive_command().await else { return self.try_to_keep_unarchived_wal().await };
         // An unfinished rewind has replaced the files with the source's, which may be incomplete.
@@ -70,14 +65,23 @@ impl Postgres {
                 Ok(()) | Err(PgError::Cancelled) => return,
                 Err(failure) => failure,
             };
-            let Err(error) = self.keep_unarchived_wal(Keep::Copy).await else { return };
+            let Err(error) = self.keep_unarchived_wal(Keep::MoveIfNeeded).await else { return };
             tracing::error!("{}", error.with_causes());
-            // An archive that hangs may come back. A command that fails may do so forever.
+            // `pg_wal` has the only copy. An archive that hangs may come back. A command that fails may do so forever.
             if !matches!(failure, PgError::Stalled(_)) {
                 return;
             }
             // This limit doubles, so a command that is only slow finishes in the end.
             cancel = handle.cancel.watched_by(self, Wait::KeptWal);
+        }
+    }
+
+    /// For a step that need not wait for the archive, because a later one saves what is left. A failure is logged.
+    pub(super) async fn try_to_archive_ready(&self, handle: &JobHandle) {
+        if self.has_unarchived_wal().await.unwrap_or(false)
+            && let Some(command) = self.archive_command().await
+        {
+            let _ = self.archive_all(&command, &handle.cancel.watched_by(self, Wait::Archiver)).await;
         }
     }
 
@@ -94,7 +98,7 @@ impl Postgres {
     ///
     /// A member without an upstream that has crashed, or was stopped by an earlier agent, may be promoted in a moment.
     /// Its start is not delayed: the WAL is kept when it gets an upstream.
-    /// A standby leader starts in any case, because its site depends on it.
+    /// A standby leader starts in any case, because its site depends on it. So does any member that recycles no WAL yet.
     pub(super) async fn save_wal_of_former_primary(
         &self,
         has_upstream: bool,
@@ -107,14 +111,16 @@ impl Postgres {
         let is_clean = state == ControlState::ShutDown;
         let is_due = is_clean && self.changes_role(role) || has_upstream && (is_clean || state.is_dirty_primary());
         // The search of the standby reports an unreadable status.
-        if is_due && self.copy_or_archive_wal(handle).await.is_ok() && has_upstream && role == Role::Replica {
-            // With `always`, a standby retains the files and archives them itself.
-            if self.has_unarchived_wal().await?
-                && self.setting_after_restart("archive_mode").await.as_deref() == Some("always")
-            {
-                return Ok(());
-            }
-            self.move_unsaved_wal(handle).await?;
+        if !is_due || !self.has_unarchived_wal().await.unwrap_or(false) {
+            return Ok(());
+        }
+        // With `always`, a standby retains the files and archives them itself.
+        let retains_wal = self.setting_after_restart("archive_mode").await.as_deref() == Some("always");
+        if has_upstream && role == Role::Replica && !retains_wal {
+            return self.save_unarchived_wal(handle).await;
+        }
+        if self.keep_unarchived_wal(Keep::Copy).await.is_err() {
+            self.try_to_archive_ready(handle).await;
         }
         Ok(())
     }

@@ -124,7 +124,20 @@ fn unarchived_wal_leaves_a_full_disk_only_for_the_archive() {
 
 #[test]
 fn a_former_primary_without_room_for_copies_moves_its_unarchived_wal() {
-    on_small_disks("archive_mode: \"on\", archive_command: \"cp %p ../../archive/%f\", ", |hosts, primary| {
+    assert_moves_its_wal("archive_mode: \"on\", archive_command: \"cp %p ../../archive/%f\", ");
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn it_moves_its_unarchived_wal_also_if_the_archive_hangs() {
+    assert_moves_its_wal(
+        "archive_mode: \"on\", archive_command: \"test -d ../../archive \\|\\| sleep 600; cp %p ../../archive/%f\", ",
+    );
+}
+
+/// The archive works once its directory exists.
+fn assert_moves_its_wal(parameters: &'static str) {
+    on_small_disks(parameters, |hosts, primary| {
         hosts.succeeds(1 - primary, "mkdir archive");
         // The other place for the copies is next to the password file, on a large disk.
         let pgpass = "$(grep -o '/[^ \"]*pgpass' /etc/tamada/tamada.yml)";
