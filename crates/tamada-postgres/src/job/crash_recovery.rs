@@ -22,7 +22,8 @@ impl Postgres {
         if !orphans::wait_gone(old_pid_file, self.config().retry_timeout).await {
             return Ok(JobEnd::Failed("processes of the crashed server still hold its shared memory".to_owned()));
         }
-        self.archive_ready(handle).await;
+        // The recovery removes no WAL, and only after its checkpoint can all segments be moved aside.
+        self.try_to_archive_ready(handle).await;
         if handle.cancel.is_cancelled() {
             return Err(PgError::Cancelled);
         }

@@ -165,6 +165,28 @@ async fn crash_recovery_does_not_mark_archived_wal_as_unarchived() {
     assert!(!status.join(format!("{segment}.ready")).exists());
 }
 
+#[tokio::test]
+#[ignore = "make test-all"]
+async fn a_step_that_loses_no_wal_does_not_wait_for_a_hanging_archive() {
+    let a = Node::primary_with("a", |config, _| {
+        let archive = [("archive_mode", "on"), ("archive_command", "sleep 600")];
+        config.parameters.extend(archive.map(|(name, value)| (name.into(), json!(value))));
+    })
+    .await;
+    let segment = a.sql("CREATE TABLE t (); SELECT pg_walfile_name(pg_switch_wal())").await.unwrap();
+    for place in ["data".to_owned(), a.config.data_dir.to_string_lossy().replace('/', "_")] {
+        std::fs::write(a.dir().join(place + ".unarchived"), "").unwrap();
+    }
+    a.signal(libc::SIGQUIT);
+    a.until("it has crashed", |facts| !facts.process.is_running()).await;
+    assert_eq!(a.run(Job::CrashRecovery).await, JobEnd::Done);
+    a.probe().await;
+    let standby = Job::StartStandby { upstream: Upstream::None, role: Role::Replica, timeout: None };
+    assert_eq!(a.run(standby).await, JobEnd::Done);
+    let wal = a.config.data_dir.join("pg_wal");
+    assert!(wal.join(&segment).exists() && wal.join(format!("archive_status/{segment}.ready")).exists());
+}
+
 /// Promotes a new standby of `a`, and returns it with the job in which `a` clones it.
 async fn successor_of(a: &Node) -> (Node, Job) {
     let b = Node::standby_of(a, "b").await;
