@@ -20,11 +20,15 @@ pub fn give_back_hint(scope: &str) -> String {
     )
 }
 
+pub(crate) fn is_withheld(cluster: &Cluster) -> bool {
+    cluster.config.as_ref().and_then(|config| tamada_config::dynamic::vip_withheld(&config.value)).is_some()
+}
+
 /// What to do about a leader that is configured with an address, and does not have it.
 pub fn missing_hint(cluster: &Cluster, scope: &str, leader: &str) -> String {
-    match cluster.config.as_ref().and_then(|config| tamada_config::dynamic::vip_withheld(&config.value)) {
-        Some(_) => give_back_hint(scope),
-        None => format!("remove the cause on {leader}, or switch over to a member that can take the address"),
+    match is_withheld(cluster) {
+        true => give_back_hint(scope),
+        false => format!("remove the cause on {leader}, or switch over to a member that can take the address"),
     }
 }
 

@@ -22,7 +22,7 @@ use tokio::task::JoinSet;
 use crate::dcs_kind::DcsKind;
 use crate::disk_space::shortages;
 use crate::store::{NodeStatuses, Outage};
-use crate::vip::PrimaryAddresses;
+use crate::vip::{PrimaryAddresses, is_withheld};
 use crate::{NamedCluster, Target};
 
 /// The time for each of two rounds: the DCS together with the first member, and then all members at once.
@@ -157,12 +157,15 @@ impl Survey {
         requests.join_all().await.into_iter().flatten().collect()
     }
 
-    /// `None` unless the leader reports that it is healthy, since only then must it have the addresses.
+    /// `None` unless the leader reports that it is healthy, since only then must it have the addresses, or they are
+    /// withheld. A replaced cluster often has another problem too, because it cannot archive.
     async fn find_missing_addresses(&self, client: &Client) -> Option<Vec<(String, String)>> {
         let cluster = self.cluster()?;
         let leader = cluster.leader_name()?;
         let healthy = [Code::Leading, Code::StandbyStalled].map(Some);
-        if !matches!(self.members.get(leader)?, Response::Why(why) if healthy.contains(&why.member.code.known())) {
+        let is_healthy =
+            matches!(self.members.get(leader)?, Response::Why(why) if healthy.contains(&why.member.code.known()));
+        if !is_healthy && !is_withheld(cluster) {
             return None;
         }
         let members = cluster.members.iter().map(|(name, key)| (name, &**key));
