@@ -190,7 +190,10 @@ impl Vips {
         };
         let owns = matches!(desired.at(now.mono), Desired::Own { .. });
         let want = if owns {
-            Want::OfPrimary { is_held: config.addresses.iter().any(|it| it.role == VipRole::Primary && has(&it.vip)) }
+            // A provider's address cannot be seen here. In a pause it stays with a primary whose agent is stopped.
+            let is_routed = report.pause && config.programs.is_some() && config.withheld.is_none();
+            let is_present = config.addresses.iter().any(|it| it.role == VipRole::Primary && has(&it.vip));
+            Want::OfPrimary { is_held: is_routed || is_present }
         } else if config.addresses.iter().any(|address| qualifies(address.role)) {
             Want::OfReplica
         } else {

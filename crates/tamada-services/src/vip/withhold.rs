@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tamada_config::{VipConfig, dynamic};
+use tamada_config::{VipConfig, VipRole, dynamic};
 use tamada_core::Event;
 use tamada_dcs::key::{self, Key as _};
 use tamada_model::{Cluster, Mono, Report};
@@ -146,8 +146,11 @@ async fn find_replacement(context: &Context, config: &VipConfig) -> Option<Strin
     let all: Vec<IpAddr> = config.addresses.iter().map(|address| address.vip.ip()).collect();
     // For an address that a provider routes, a reply to ARP says nothing about other hosts.
     let routed = config.programs.as_ref().and_then(|programs| programs.address.parse().ok());
-    let probed = config.addresses.iter().filter(|address| Some(address.vip.ip()) != routed);
-    let probes = probed.map(|address| foreign_holder(address.vip.clone(), all.clone(), members.clone()));
+    // A standby keeps its address through an outage, and one lost reply would make it a stranger.
+    let has_primary = config.addresses.iter().any(|address| address.role == VipRole::Primary);
+    let probed = config.addresses.iter().filter(|address| address.role == VipRole::Primary || !has_primary);
+    let probed = probed.filter(|address| Some(address.vip.ip()) != routed);
+    let probes = probed.filter_map(|address| Some(foreign_holder(address.vip.clone(), all.clone(), members.clone()?)));
     let holder = join_all(probes).await.into_iter().flatten().next();
     let found = context.report().cluster.as_deref().and_then(successor).or(holder)?;
     Some(one_line(&format!("the cluster had no leader for a long time, and {found}")))
@@ -159,10 +162,12 @@ fn successor(cluster: &Cluster) -> Option<String> {
     Some(format!("a cluster from its backups{leader} has replaced it"))
 }
 
-/// A lost member counts too: a host whose agent was stopped in a pause keeps the address.
-async fn member_addresses(cluster: &Cluster) -> Vec<IpAddr> {
+/// A lost member counts too: a host whose agent was stopped in a pause keeps the address. `None` if a name
+/// cannot be resolved, because any host that answers may then be a member.
+async fn member_addresses(cluster: &Cluster) -> Option<Vec<IpAddr>> {
     let lookups = cluster.member_hosts().into_iter().map(|host| timeout(DNS_TIMEOUT, lookup_host((host, 0_u16))));
-    join_all(lookups).await.into_iter().flatten().flatten().flatten().map(|address| address.ip()).collect()
+    let found: Option<Vec<_>> = join_all(lookups).await.into_iter().map(|found| found.ok()?.ok()).collect();
+    Some(found?.into_iter().flatten().map(|address| address.ip()).collect())
 }
 
 async fn foreign_holder(vip: VirtualIp, all: Vec<IpAddr>, members: Vec<IpAddr>) -> Option<String> {

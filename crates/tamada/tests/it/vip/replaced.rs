@@ -15,20 +15,24 @@ fn switch_over(cluster: &TestCluster) -> usize {
     1 - leader
 }
 
+fn stop_for_long(cluster: &mut TestCluster, leader: usize) {
+    let seen = [0, 1].map(|member| {
+        let data_dir = cluster.data_dir(member);
+        data_dir.with_file_name(format!(".{}.leader-seen", data_dir.file_name().unwrap().display()))
+    });
+    wait("both have seen the leader", || seen.iter().all(|file| file.exists()).then_some(()));
+    for member in [1 - leader, leader] {
+        assert_eq!(cluster.stop(member), Some(0));
+        fs::File::open(&seen[member]).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
+    }
+}
+
 #[test]
 fn only_a_long_outage_lets_another_host_keep_the_address() {
     with_machines(|| {
         let (mut cluster, owners, first) = cluster_of(DcsKind::Etcd, 2, SHORT_TTL);
         owners.wait_for(V4, Some(first));
-        let seen = [0, 1].map(|member| {
-            let data_dir = cluster.data_dir(member);
-            data_dir.with_file_name(format!(".{}.leader-seen", data_dir.file_name().unwrap().display()))
-        });
-        wait("both have seen the leader", || seen.iter().all(|file| file.exists()).then_some(()));
-        for member in [1 - first, first] {
-            assert_eq!(cluster.stop(member), Some(0));
-            fs::File::open(&seen[member]).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
-        }
+        stop_for_long(&mut cluster, first);
         let addresses = [V4, V6, READER];
         addresses.iter().for_each(|ip| owners.wait_for(ip, None));
         let removals = addresses.map(|ip| owners.removals(ip));
@@ -55,5 +59,21 @@ fn only_a_long_outage_lets_another_host_keep_the_address() {
         }
         cluster.client_machine().ip(format!("address add {V4}/24 dev net"));
         owners.wait_for(V4, Some(switch_over(&cluster)));
+    });
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn a_known_successor_is_enough_although_no_host_answers() {
+    with_machines(|| {
+        let (mut cluster, owners, first) = cluster_of(DcsKind::Etcd, 2, SHORT_TTL);
+        owners.wait_for(V4, Some(first));
+        stop_for_long(&mut cluster, first);
+        let tasks = r#"{"ownership": {"id": "a", "repository": "test", "term": 0, "withheld": true, "take_over": false,
+            "rival": {"is_successor": true}}}"#;
+        cluster.etcdctl(&["put", "/service/test/backups", tasks]);
+        (0..2).for_each(|member| start(&mut cluster, member));
+        wait("why has the cause", || cluster.ctl(0, &["why"]).0.find("a cluster from its backups has replaced it"));
+        owners.wait_for(V4, None);
     });
 }
