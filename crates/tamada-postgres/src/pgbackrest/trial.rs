@@ -74,7 +74,8 @@ pub enum TrialError {
     OtherCluster { stanza: String, theirs: SystemId },
     #[error(
         "the stanza {stanza} belongs to {owner}, which has this one's system ID\nHint: choose another repository, or set \
-         another backup.pgbackrest.stanza"
+         another backup.pgbackrest.stanza; if that cluster is gone for good, set backup.repository with `tamadactl \
+         edit-config`, and run `tamadactl backups stanza --take-over`"
     )]
     Owned { stanza: String, owner: String },
     #[error(

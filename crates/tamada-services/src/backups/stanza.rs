@@ -28,6 +28,7 @@ use rules::{Owner, Wait};
 const POLL: Duration = Duration::from_secs(20);
 /// While the cluster asks for the stanza, or something has failed for the first time.
 const FAST_POLL: Duration = Duration::from_secs(3);
+const QUICK_ATTEMPTS: u32 = 20;
 /// An owner has several polls to answer, and one of an older release has `archive_timeout` to archive a segment.
 const OWNER_TIMEOUT: Duration = Duration::from_secs(90);
 /// A new leader's first moments belong to its clients. One whose server is still to start does not wait: it should know
@@ -181,9 +182,14 @@ impl Keeper {
             if let Err(error) = checked {
                 // The backup tasks and `doctor` report a repository that cannot be used.
                 tracing::debug!("cannot check who owns the stanza: {}", error.with_causes());
+                if duty.failures == QUICK_ATTEMPTS
+                    && self.postgres.pgbackrest().is_stanza_unchecked().await.is_ok_and(|it| it)
+                {
+                    tracing::warn!("archiving waits until the stanza's owner is known: {}", error.with_causes());
+                }
             }
             let is_asking = self.known.as_ref().is_none_or(|own| own.term == 0 && own.rival.is_none());
-            let is_urgent = is_asking && duty.failures < 20 || duty.failures == 1;
+            let is_urgent = is_asking && duty.failures < QUICK_ATTEMPTS || duty.failures == 1;
             duty.due = Deadline::after(if is_urgent { FAST_POLL } else { POLL });
             duty.inputs = Some((layers.clone(), history, self.known.clone()));
         }
@@ -286,7 +292,7 @@ impl Keeper {
         history: Option<&History>,
     ) -> Result<Option<Ownership>, PgError> {
         let pgbackrest = self.postgres.pgbackrest();
-        if own.term > 0 || own.withheld || !pgbackrest.is_stanza_unchecked().await? {
+        if own.term > 0 || own.withheld || own.take_over || !pgbackrest.is_stanza_unchecked().await? {
             return Ok(Some(own));
         }
         // The cluster's own record may be from before a major upgrade.
@@ -301,7 +307,8 @@ impl Keeper {
             }
         };
         self.require_in_force(&own.repository)?;
-        Ok(Some(rules::enter(own, &owner, has_wal)))
+        // This member may have created the stanza meanwhile, and the WAL is then its own.
+        Ok(Some(if pgbackrest.is_stanza_unchecked().await? { rules::enter(own, &owner, has_wal) } else { own }))
     }
 
     /// Only the host that has restored the data knows of the restore. It tells the others before they can have a copy,

@@ -302,6 +302,9 @@ fn a_repository_that_is_used_again_gets_a_backup_only_if_it_has_missed_wal() {
         let finished = |count| wait("the backup", || (logged("finished the full backup") == count).then_some(()));
         finished(1);
         hosts.succeeds(0, &format!("ln -s {first} {first}-again"));
+        wait("the stanza's owner is on record", || {
+            hosts.run(0, &format!("ls {first}/archive/main/*/tamada-*.json")).ok()
+        });
         for (count, (repository, found)) in (2..).zip([(second, 0), (first.clone(), 0), (first + "-again", 1)]) {
             hosts.succeeds(0, &format!("tamadactl edit-config --force -s backup.repository={repository}"));
             finished(count);
