@@ -181,6 +181,8 @@ impl PgBackRest {
                 plan.backup
             )));
         }
+        // The check has downloaded the manifest too, which can take most of the time.
+        repository.deadline = Deadline::after(TIMEOUT);
         let path = format!("backup/{}/{}/backup.manifest", catalog.stanza, plan.backup);
         let manifest = match self.read_manifest(&repository, &path).await {
             Ok(manifest) => manifest,
