@@ -633,6 +633,8 @@ pub struct Comparison {
     /// The local timelines are known to be the leader's, and not others with the same IDs. Only checked for a member
     /// that is [stuck](PostgresFacts::stuck), whose WAL the leader no longer has to compare with.
     pub fingerprints_match: bool,
+    /// The local WAL ends with what this member wrote as a primary, and no other copy of that was found to compare with.
+    pub has_unverified_wal: bool,
     /// For a cleanly stopped former primary: the end of its shutdown checkpoint record; `None` when unknown.
     pub shutdown_checkpoint_end: Option<Lsn>,
 }

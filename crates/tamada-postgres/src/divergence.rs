@@ -98,6 +98,7 @@ impl Postgres {
         };
         Ok(Comparison {
             fingerprints_match: fingerprints_match.unwrap_or(false),
+            has_unverified_wal: last_wal == CommonTimeline::Unknown && self.ends_with_own_wal(),
             stale_history_file: stale_history,
             local_timeline: local.timeline,
             local_lsn: local.lsn,

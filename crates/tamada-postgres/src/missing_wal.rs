@@ -10,7 +10,7 @@ use std::path::Path;
 use std::time::Duration;
 use std::{fs, io};
 
-use tamada_model::{CommonTimeline, PostgresConfig, Probe, Role, SegmentSize, Timeline};
+use tamada_model::{CommonTimeline, ControlState, PostgresConfig, Probe, Role, SegmentSize, Timeline};
 use tamada_net::file::Replacement;
 use tamada_process::{child, table};
 
@@ -35,6 +35,8 @@ pub(crate) struct MissingWal {
     /// Whether the flag exists, and under which postmaster that was established.
     flag: Option<(i32, bool)>,
     local_wal: LocalWal,
+    /// The data was a primary's when this agent started it as a standby.
+    is_own: bool,
 }
 
 /// Whether the repository's WAL continues the local WAL.
@@ -44,6 +46,8 @@ enum LocalWal {
     #[default]
     Unchecked,
     BeingCompared,
+    /// The comparison has failed, and is repeated.
+    Unanswered,
     /// It came from an upstream, or the repository shows no difference.
     Trusted,
     Differs(Timeline),
@@ -83,54 +87,66 @@ pub(crate) fn is_implied(restore_command: &str) -> bool {
 }
 
 impl Postgres {
-    /// Records that this upstream has removed the next WAL. Returns whether the repository is tried from now on.
+    /// Records that this upstream has removed the next WAL. Returns whether the repository has yet to answer.
     pub(crate) async fn record_missing_wal(&self, primary_conninfo: &str) -> bool {
         let refused = self.postmaster().map(|postmaster| (postmaster.pid, primary_conninfo.to_owned()));
         self.0.data.with(|data| data.missing_wal.refused = refused);
-        self.start_comparison() || self.update_flag().await == Some(true)
+        self.start_comparison();
+        self.0.data.with(|data| data.missing_wal.local_wal == LocalWal::BeingCompared)
+            || self.update_flag().await == Some(true)
+    }
+
+    /// Call this before stopped data is started as a standby. A copy has its source's WAL, whatever `pg_control` says.
+    pub(crate) async fn note_own_wal(&self) -> Result<(), PgError> {
+        let is_copy = self.files(|config| Ok(config.data_dir.join("backup_label").exists())).await?;
+        self.0.data.with(|data| {
+            let state = data.control.as_ref().map(|control| control.state);
+            let was_primary = state.is_some_and(|state| state == ControlState::ShutDown || state.is_dirty_primary());
+            data.missing_wal.is_own = !is_copy && (was_primary || data.missing_wal.is_own);
+        });
+        Ok(())
+    }
+
+    pub(crate) fn ends_with_own_wal(&self) -> bool {
+        self.0.data.with(|data| data.missing_wal.is_own && data.missing_wal.local_wal != LocalWal::Trusted)
     }
 
     /// The timeline on which the local WAL was found to differ from the repository's.
     pub(crate) fn differs_from_repository(&self) -> Option<Timeline> {
         match self.0.data.with(|data| data.missing_wal.local_wal) {
             LocalWal::Differs(timeline) => Some(timeline),
-            LocalWal::Unchecked | LocalWal::BeingCompared | LocalWal::Trusted => None,
+            LocalWal::Unchecked | LocalWal::BeingCompared | LocalWal::Unanswered | LocalWal::Trusted => None,
         }
     }
 
-    /// Returns whether the comparison with the repository was due.
-    fn start_comparison(&self) -> bool {
-        let Some(command) = repository_command(&self.config()).filter(|_| self.has_implied_command()) else {
-            return false;
-        };
-        let is_due = self.change_local_wal(LocalWal::Unchecked, LocalWal::BeingCompared);
-        if is_due {
+    fn start_comparison(&self) {
+        if let Some(command) = repository_command(&self.config()).filter(|_| self.has_implied_command())
+            && self.change_local_wal(LocalWal::Unchecked, LocalWal::BeingCompared)
+        {
             let postgres = self.clone();
             // Ends with the comparison, or when the repository is no longer needed.
-            tokio::spawn(async move {
-                let found = postgres.await_comparison(&command).await;
-                postgres.change_local_wal(LocalWal::BeingCompared, found);
-                postgres.update_flag().await;
-            });
+            tokio::spawn(async move { postgres.compare_until_answered(&command).await });
         }
-        is_due
     }
 
-    async fn await_comparison(&self, command: &str) -> LocalWal {
-        let mut has_warned = false;
-        while self.0.data.with(|data| data.missing_wal.refused.is_some()) {
+    async fn compare_until_answered(&self, command: &str) {
+        let (mut state, mut found) = (LocalWal::BeingCompared, LocalWal::Unchecked);
+        while found == LocalWal::Unchecked && self.0.data.with(|data| data.missing_wal.refused.is_some()) {
             match self.compare_with_repository(command).await {
-                Ok(CommonTimeline::Other(timeline)) => return LocalWal::Differs(timeline),
-                Ok(CommonTimeline::Same | CommonTimeline::Unknown) => return LocalWal::Trusted,
-                Err(_) if std::mem::replace(&mut has_warned, true) => {}
-                Err(error) => tracing::warn!(
-                    "cannot compare the local WAL with the backup repository, will retry: {}",
-                    error.with_causes()
-                ),
+                Ok(CommonTimeline::Other(timeline)) => found = LocalWal::Differs(timeline),
+                Ok(CommonTimeline::Same | CommonTimeline::Unknown) => found = LocalWal::Trusted,
+                Err(error) => {
+                    state = LocalWal::Unanswered;
+                    if self.change_local_wal(LocalWal::BeingCompared, state) {
+                        let error = error.with_causes();
+                        tracing::warn!("cannot compare the local WAL with the backup repository, will retry: {error}");
+                    }
+                    tokio::time::sleep(RETRY_PAUSE).await;
+                }
             }
-            tokio::time::sleep(RETRY_PAUSE).await;
         }
-        LocalWal::Unchecked
+        self.change_local_wal(state, found);
+        self.update_flag().await;
     }
 
     /// Returns whether the state was `from`.

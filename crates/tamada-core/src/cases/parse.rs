@@ -369,6 +369,7 @@ pub fn divergence(tokens: &mut Tokens<'_>) -> Divergence {
         common_timeline: last_wal(tokens),
         local_fingerprint: tokens.eat("fingerprint").then(|| fingerprint(tokens)),
         fingerprints_match: tokens.eat("with the leader's fingerprints"),
+        has_unverified_wal: tokens.eat("with unverified WAL"),
         shutdown_checkpoint_end,
     }))
 }

@@ -4,8 +4,9 @@
 //! same cycle must show. Data that a rewind has ruined cannot be read any more. Data whose rewind shows no write
 //! may be intact, and stays.
 //!
-//! Two kinds are intact and may hold the only copy of a commit, so they are set aside: data of a major version that the
-//! cluster has left, and data that cannot be rewound because a timeline ID was used twice. Other diverged data stays.
+//! Three kinds are intact and may hold the only copy of a commit, so they are set aside: data of a major version that the
+//! cluster has left, data that cannot be rewound because its timeline has other WAL than the leader's, and a former
+//! primary's whose WAL cannot be compared any more. Other diverged data stays.
 
 use std::time::Duration;
 
@@ -88,7 +89,10 @@ fn is_inconsistent(view: &View<'_>) -> bool {
 }
 
 fn replace(view: &View<'_>, cluster: &Cluster, unusable: Unusable) -> Result<Step, Hold> {
+    let is_unverified =
+        matches!(view.divergence(CompareWith::Leader), Some(Divergence::Compared(facts)) if facts.has_unverified_wal);
     let old_data = match unusable {
+        Unusable::Behind(_) if is_unverified && pitr::predated(view).is_none() => OldData::SetAside,
         Unusable::Behind(_) | Unusable::PartlyRewound | Unusable::NeverConsistent => OldData::Remove,
         Unusable::TimelineIdCollision(_) | Unusable::MissedUpgrade => OldData::SetAside,
     };

@@ -205,16 +205,20 @@ fn enforce(view: &View<'_>, cluster: &Arc<Cluster>, lease: HeldLease) -> Step {
         Role::Primary | Role::Promoted => promote_again(view, lease),
         Role::StandbyLeader => yield_to_better_member(view, cluster).unwrap_or_else(|| promote(view, cluster, lease)),
         Role::Replica | Role::Demoted | Role::Uninitialized => {
-            without_published_wal(view, cluster).unwrap_or_else(|| promote(view, cluster, lease))
+            with_inherited_lock(view, cluster).unwrap_or_else(|| promote(view, cluster, lease))
         }
     }
 }
 
 /// A lock that an earlier agent has won says nothing about today's data: the host may have been put back to a snapshot
-/// before the lock expired. So a member that lacks WAL which was published must pass the checks of a leader race.
-fn without_published_wal(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
-    if view.state.race.won || is_named(view, cluster) || view.wal_position()? >= cluster.status.optime {
+/// before the lock expired. So this member yields to one with more WAL. If it lacks WAL that was published, it must pass
+/// all checks of a leader race.
+fn with_inherited_lock(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
+    if view.state.race.won || is_named(view, cluster) {
         return None;
+    }
+    if view.wal_position()? >= cluster.status.optime {
+        return yield_to_better_member(view, cluster);
     }
     unless_eligible(race::check_lag(view, cluster).unwrap_or_else(|| race::health_check(view, cluster, None)))
 }

@@ -107,6 +107,7 @@ fn no_divergence() -> Divergence {
         common_timeline: CommonTimeline::Same,
         local_fingerprint: None,
         fingerprints_match: true,
+        has_unverified_wal: false,
         shutdown_checkpoint_end: None,
     }))
 }

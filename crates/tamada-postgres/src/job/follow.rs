@@ -21,6 +21,7 @@ impl Postgres {
         let running = self.discover().await?.is_some();
         let changes = self.changes_role(role);
         if !running {
+            self.note_own_wal().await?;
             self.save_wal_of_former_primary(*upstream != Upstream::None, role, handle).await?;
         }
         if !running && role == Role::StandbyLeader {

@@ -414,6 +414,7 @@ impl PgModel {
                     None => timeline != local.timeline,
                     ours => ours == self.fingerprint_of(upstream, timeline),
                 }),
+            has_unverified_wal: false,
             leader_unready: unready,
             shutdown_checkpoint_end: own_end.filter(|_| behind && !local.in_recovery),
         })

@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::cluster::{TestCluster, wait};
 use crate::dcs::DcsKind;
@@ -66,11 +66,6 @@ fn a_reverted_primary_ends_with_every_row_after_a_switchover_and_with_the_lock()
     take_snapshot(&cluster);
     write(&cluster);
     assert_rows_on_both(&cluster, "2000");
-    let written: u64 = cluster.sql(A, "select pg_current_wal_flush_lsn() - '0/0'").unwrap().parse().unwrap();
-    wait("the position is published", || {
-        let status = cluster.etcdctl(&["get", "/service/test/status", "--print-value-only"]);
-        (serde_json::from_str::<Value>(&status).ok()?["optime"].as_u64()? >= written).then_some(())
-    });
     revert(&mut cluster);
     cluster.start(A);
     wait("b leads", || cluster.leader().filter(|leader| *leader == B));
