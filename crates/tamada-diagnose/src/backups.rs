@@ -71,7 +71,7 @@ impl Problem {
                  tamadactl backup {scope}"
             ),
             Self::Foreign => format!(
-                "a restore by hand could bring back that cluster's data; move this one to a stanza of its own: tamadactl \
+                "a restore by hand could bring back that other data; move this cluster to a stanza of its own: tamadactl \
                  backups stanza {scope} --new NAME"
             ),
             Self::Damaged => format!(

@@ -87,6 +87,10 @@ pub struct Catalog {
     pub own: Option<Timeline>,
     /// The cluster's timelines for whose IDs the archive has another history.
     pub collisions: Vec<Timeline>,
+    /// Timelines that the cluster itself has written, and that need not be in its history any more.
+    pub own_ids: Vec<Timeline>,
+    /// The cluster's timelines under whose IDs the archive has WAL of another promotion. Only the primary can tell.
+    pub mixed: Vec<Timeline>,
     /// With [`CatalogDepth::AllRepositories`]: the number of each further one, and its contents or pgBackRest's error.
     pub others: Vec<(u32, Result<Catalog, String>)>,
 }

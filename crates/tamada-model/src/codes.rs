@@ -489,7 +489,7 @@ codes! {
         "The last `backups verify` failed, so no backup expires."),
     ForeignHistory "foreign-history" doctor(Event(EventKind::ForeignHistory), "critical",
         "[Another cluster has written](backup-checks.md#another-cluster-has-written-to-the-stanza) timelines or \
-         backups to the stanza."),
+         backups to the stanza, or [a timeline ID was used twice](backup-checks.md#a-timeline-id-was-used-twice)."),
     StanzaConflict "stanza-conflict" doctor(Event(EventKind::StanzaConflict), "critical",
         "Another cluster owns the stanza: [the original](disaster-recovery.md#if-the-original-still-runs) of this \
          one, or [its successor](disaster-recovery.md#if-the-original-returns-later)."),

@@ -148,7 +148,7 @@ kinds! {
     StanzaSettled "stanza-settled" (Info),
     ForeignHistory "foreign-history" (Critical until ForeignHistoryGone,
         "when [another cluster has written to the \
-         stanza](backup-checks.md#another-cluster-has-written-to-the-stanza)"),
+         stanza](backup-checks.md#another-cluster-has-written-to-the-stanza), or a timeline ID was used twice"),
     ForeignHistoryGone "foreign-history-gone" (Info),
     CertificateExpiring "certificate-expiring" (Warning until CertificateRenewed,
         "21 days before a member's first certificate expires; checked hourly"),

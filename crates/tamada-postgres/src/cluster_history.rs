@@ -1,26 +1,44 @@
-//! Keeps this member to the cluster's history, when the archive also has another cluster's. See
+//! What this member knows of the cluster's timelines. It keeps to that history when the archive also has others. See
 //! `docs/design/timelines.md`.
 
 use std::collections::BTreeSet;
 
-use tamada_model::{Cluster, Lineage, PostgresFacts, RecoveryStatus, SystemId, Timeline};
+use tamada_model::{Catalog, Cluster, Lineage, PostgresFacts, RecoveryStatus, Role, SystemId, Timeline};
+use tamada_process::runner::AbortOnDrop;
+use tamada_wire::backup_tasks::BackupTasks;
 
+use crate::Postgres;
 use crate::inspect::history;
-use crate::job::reserve_timeline;
-use crate::{PgError, Postgres};
+use crate::skipped_timelines::TakenIds;
 
 #[derive(Default)]
 pub(crate) struct ClusterHistory {
     system_id: Option<SystemId>,
     own: Option<Lineage>,
-    foreign: BTreeSet<Timeline>,
+    pub foreign: BTreeSet<Timeline>,
+    pub taken: TakenIds,
+    /// The IDs that the DCS has shown as the cluster's. It forgets one when a promotion abandons that timeline.
+    used: BTreeSet<Timeline>,
+    mixed: Vec<Timeline>,
 }
+
+/// The task that supplies the history files below this timeline of the primary.
+pub(crate) type HistorySupply = Option<(Timeline, AbortOnDrop)>;
 
 impl ClusterHistory {
     /// `None` if it is unknown, or the cluster has another system ID.
     pub fn own(&self, system_id: SystemId) -> Option<Lineage> {
         self.own.clone().filter(|_| self.system_id == Some(system_id))
     }
+
+    /// Adds what the archive itself does not show of its timelines.
+    pub fn annotate(&self, catalog: Catalog) -> Catalog {
+        Catalog { own_ids: self.used.iter().copied().collect(), mixed: self.mixed.clone(), ..catalog }
+    }
+}
+
+fn timelines(ids: &[u32]) -> impl Iterator<Item = Timeline> {
+    ids.iter().copied().filter_map(Timeline::new)
 }
 
 /// The history of the running server.
@@ -34,9 +52,11 @@ fn local_history(facts: &PostgresFacts) -> Option<Lineage> {
 
 impl Postgres {
     /// Called in each HA cycle. Every later reading of the repository is [led by](tamada_model::Catalog::led_by) this history.
-    /// `foreign` is what the primary has last found there.
-    pub fn set_cluster_history(&self, cluster: &Cluster, facts: &PostgresFacts, foreign: &[u32]) {
+    pub fn set_cluster_history(&self, cluster: &Cluster, facts: &PostgresFacts) {
         let config = self.config();
+        if facts.role != Role::Primary {
+            self.0.history_supply.set(None);
+        }
         // Its history is its source's, which may be just what an earlier primary here has found foreign.
         if config.is_standby_cluster {
             self.0.cluster_history.set(ClusterHistory::default());
@@ -47,9 +67,33 @@ impl Postgres {
         // The DCS follows a promotion a moment later, and may lack the ancestors.
         let lacks_ancestors = |timeline| recorded == Some(Lineage::new([], timeline));
         let own = local_history(facts).filter(|local| leads || lacks_ancestors(local.timeline())).or(recorded);
+        if let Some(own) = own.as_ref().filter(|_| leads && facts.role == Role::Primary) {
+            self.start_history_supply(own);
+        }
+
+        let (system_id, check) = (cluster.system_id(), BackupTasks::of(cluster).check.unwrap_or_default());
         let is_foreign = |timeline: &Timeline| own.as_ref().is_none_or(|own| own.span(*timeline).is_none());
-        let foreign = foreign.iter().copied().filter_map(Timeline::new).filter(is_foreign).collect();
-        self.0.cluster_history.set(ClusterHistory { system_id: cluster.system_id(), own, foreign });
+        let foreign: BTreeSet<Timeline> = timelines(&check.foreign_timelines).filter(is_foreign).collect();
+        let before = self.0.cluster_history.with(|it| (it.system_id == system_id).then(|| (it.taken, it.used.clone())));
+        let (taken, mut used) = before.unwrap_or_default();
+        let taken = taken.update(cluster, &config.name, is_primary);
+        let ended = cluster.history.iter().flat_map(|key| &key.value).filter_map(|entry| Timeline::new(entry.timeline));
+        used.extend(ended.chain(timelines(&check.abandoned_timelines)).chain(taken.published).chain(taken.last()));
+        // A major upgrade begins again with timeline 1.
+        let highest = taken.last().max(own.as_ref().map(Lineage::timeline));
+        used.retain(|timeline| Some(*timeline) <= highest && !foreign.contains(timeline));
+        let mixed = timelines(&check.mixed_timelines).collect();
+        self.0.cluster_history.set(ClusterHistory { system_id, own, foreign, taken, used, mixed });
+    }
+
+    fn start_history_supply(&self, own: &Lineage) {
+        let timeline = own.timeline();
+        let is_started = self.0.history_supply.with(|task| task.as_ref().is_some_and(|(of, _)| *of == timeline));
+        if timeline > Timeline::FIRST && !is_started {
+            // Ends when the files are there, or this member is no longer the primary of that timeline.
+            let task = tokio::spawn(self.clone().supply_history_files(own.clone()));
+            self.0.history_supply.set(Some((timeline, AbortOnDrop(task))));
+        }
     }
 
     /// Hides the foreign history files from an operator's `restore_command`. With one of them, a standby that is behind
@@ -61,26 +105,5 @@ impl Postgres {
             true => command.to_owned(),
             false => format!("case %f in {}) exit 1;; esac; {command}", files.join("|")),
         }
-    }
-
-    /// Makes the promotion skip the foreign IDs, so that the archive never has two timelines with one ID.
-    ///
-    /// Only the IDs that it would take are reserved. A file after a gap would later be a standby's newest.
-    pub(crate) async fn skip_foreign_timelines(&self) -> Result<(), PgError> {
-        let foreign = self.0.cluster_history.with(|known| known.foreign.clone());
-        let recorded = self.0.data.with(|data| data.timeline());
-        let Some(mut last) = recorded.filter(|_| !foreign.is_empty()) else { return Ok(()) };
-        self.files_quick(move |config| {
-            loop {
-                last = history::newest(&config.data_dir, last);
-                let next = last.successors(Timeline::LAST).next().filter(|next| foreign.contains(next));
-                let Some(next) = next else { return Ok(()) };
-                tracing::info!("the promotion skips timeline {next}, which another cluster has written to the archive");
-                reserve_timeline(&config.data_dir, next, "belongs to another cluster")
-                    .map_err(PgError::file("writing a history file in", &config.data_dir))?;
-                last = next;
-            }
-        })
-        .await
     }
 }

@@ -56,6 +56,7 @@ mod roles;
 mod running;
 mod session_settings;
 mod setup;
+mod skipped_timelines;
 mod slots;
 mod stall;
 mod state;

@@ -14,6 +14,7 @@ mod records;
 pub(crate) mod s3_error;
 mod stop_file;
 pub mod tail;
+mod timeline_ids;
 mod trial;
 
 use std::path::Path;
@@ -214,7 +215,7 @@ impl PgBackRest {
     /// Every catalog passes through this, after the archive is listed and before anything is chosen from it.
     fn with_own_history(&self, catalog: Catalog) -> Catalog {
         match self.history.with(|history| history.own(catalog.system_id)) {
-            Some(own) => catalog.led_by(&own),
+            Some(own) => self.history.with(|history| history.annotate(catalog)).led_by(&own),
             None => catalog,
         }
     }

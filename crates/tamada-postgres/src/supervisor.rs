@@ -11,7 +11,7 @@ use tamada_process::watched::ProcessHandle;
 use tokio::sync::{OwnedMutexGuard, watch};
 
 use crate::callbacks::Callbacks;
-use crate::cluster_history::ClusterHistory;
+use crate::cluster_history::{ClusterHistory, HistorySupply};
 use crate::configure::parameters::role_class;
 use crate::configure::source_name::SourceName;
 use crate::connect::Connector;
@@ -84,6 +84,7 @@ pub(crate) struct Inner {
     // The state of single topics. It outlives both the server and the data.
     /// From the last HA cycle that has read the DCS. If stale, a restore takes the newest timeline for a foreign one.
     pub cluster_history: Guarded<ClusterHistory>,
+    pub history_supply: Guarded<HistorySupply>,
     /// Updated by each DCS read and each probe. If stale, a connection is taken for a member, or the reverse.
     pub sender_names: Guarded<SenderNames>,
     pub aliases: Guarded<crate::synchronous::Aliases>,
@@ -178,6 +179,7 @@ impl Postgres {
             conf,
             lifecycle,
             cluster_history,
+            history_supply: Guarded::default(),
             sender_names: Guarded::default(),
             aliases: Guarded::default(),
             source_name: Guarded::default(),

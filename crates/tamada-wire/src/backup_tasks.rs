@@ -87,6 +87,12 @@ pub struct Check {
     /// The IDs of their timelines. No standby follows one, and no promotion takes one.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub foreign_timelines: Vec<u32>,
+    /// The archived timelines that this cluster has written and left behind, so that none is taken for foreign.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub abandoned_timelines: Vec<u32>,
+    /// The cluster's timelines under whose IDs the archive has other WAL. No restore passes through one.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub mixed_timelines: Vec<u32>,
     /// The newest backup cannot be restored, or has damaged pages.
     pub damaged: Option<String>,
     /// Why an expiry could remove the cluster's last good backup.

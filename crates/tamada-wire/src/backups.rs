@@ -68,7 +68,7 @@ pub fn catalog_json(catalog: &Catalog) -> Value {
     let other_json = |(repo, other): &(u32, Result<Catalog, String>)| {
         other.as_ref().map_or_else(|error| json!({"repo": repo, "error": error}), catalog_json)
     };
-    json!({
+    let mut value = json!({
         "stanza": catalog.stanza,
         "repo": catalog.repo,
         "system_id": catalog.system_id.to_string(),
@@ -82,7 +82,15 @@ pub fn catalog_json(catalog: &Catalog) -> Value {
         "foreign_timelines": catalog.foreign_timelines().into_iter().map(Timeline::number).collect::<Value>(),
         "colliding_timelines": catalog.collisions.iter().copied().map(Timeline::number).collect::<Value>(),
         "other_repos": catalog.others.iter().map(other_json).collect::<Value>(),
-    })
+    });
+    for (name, timelines) in
+        [("abandoned_timelines", &catalog.abandoned_timelines()), ("mixed_timelines", &catalog.mixed)]
+    {
+        if !timelines.is_empty() {
+            value[name] = timelines.iter().copied().map(Timeline::number).collect();
+        }
+    }
+    value
 }
 
 pub fn parse_catalog(value: &Value) -> Option<Catalog> {
@@ -99,6 +107,8 @@ pub fn parse_catalog(value: &Value) -> Option<Catalog> {
         // Release 0.3.0 does not send the rest.
         own: timeline(&value["own_timeline"]),
         collisions: list(&value["colliding_timelines"], timeline).unwrap_or_default(),
+        own_ids: list(&value["abandoned_timelines"], timeline).unwrap_or_default(),
+        mixed: list(&value["mixed_timelines"], timeline).unwrap_or_default(),
         others: list(&value["other_repos"], parse_other).unwrap_or_default(),
     })
 }

@@ -89,6 +89,9 @@ pub struct ClusterRecord {
 pub struct History {
     pub timeline: u32,
     pub ancestors: Vec<(u32, String)>,
+    /// Those of these timelines under whose IDs the archive has other WAL.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub mixed: Vec<u32>,
 }
 
 impl ClusterRecord {
@@ -98,7 +101,7 @@ impl ClusterRecord {
     }
 
     pub fn lineage(&self) -> Option<Lineage> {
-        let History { timeline, ancestors } = self.history.as_ref()?;
+        let History { timeline, ancestors, .. } = self.history.as_ref()?;
         let point = |(id, lsn): &(u32, String)| Some(WalPoint { timeline: Timeline::new(*id)?, lsn: Lsn::parse(lsn)? });
         Some(Lineage::new(ancestors.iter().map(point).collect::<Option<Vec<_>>>()?, Timeline::new(*timeline)?))
     }
@@ -107,7 +110,7 @@ impl ClusterRecord {
 impl From<&Lineage> for History {
     fn from(lineage: &Lineage) -> Self {
         let ancestors = lineage.switch_points().iter().map(|end| (end.timeline.number(), end.lsn.to_string()));
-        Self { timeline: lineage.timeline().number(), ancestors: ancestors.collect() }
+        Self { timeline: lineage.timeline().number(), ancestors: ancestors.collect(), mixed: Vec::new() }
     }
 }
 

@@ -21,7 +21,6 @@ use tamada_services::metrics::{AgentMetrics, DcsOperation};
 use tamada_services::probe::PROBE_TIMEOUT;
 use tamada_services::silence::{self, SilentMembers};
 use tamada_services::slow_comparison::Checks;
-use tamada_wire::backup_tasks::BackupTasks;
 use tokio::sync::{mpsc, watch};
 
 use crate::detach::await_or_detach;
@@ -89,8 +88,7 @@ pub async fn observe(
     };
     let (cluster, facts) = tokio::join!(read, probe);
     if let Ok(cluster) = &cluster {
-        let check = BackupTasks::of(cluster).check.unwrap_or_default();
-        postgres.set_cluster_history(cluster, &facts, &check.foreign_timelines);
+        postgres.set_cluster_history(cluster, &facts);
     }
     Event::Observed { asked_at, cluster: cluster.map(Arc::new), postgres: facts }
 }

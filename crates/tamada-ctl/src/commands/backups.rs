@@ -171,7 +171,10 @@ fn history_note(catalog: &Catalog, timeline: Timeline) -> Option<&'static str> {
             Some("one of several histories")
         }
         _ if catalog.foreign_timelines().contains(&timeline) => Some(FOREIGN),
-        _ => Some("abandoned by a restore"),
+        _ if catalog.branches.iter().any(|it| it.is_restore && it.timeline > timeline) => {
+            Some("abandoned by a restore")
+        }
+        _ => Some("abandoned by a failover"),
     }
 }
 

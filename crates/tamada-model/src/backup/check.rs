@@ -1,8 +1,6 @@
 //! What the primary concludes from a repository: whether its WAL can be restored, who else writes there, and whether old
 //! backups may expire.
 
-use std::fmt;
-
 use super::histories::NOTICE_SECONDS;
 use super::{Backup, BackupFiles, Catalog, HistoryEnd, Restorability, Uncovered, WalRun};
 use crate::{Lineage, Lsn, Timeline, Wall};
@@ -18,6 +16,10 @@ pub struct RepositoryCheck {
     pub foreign: Option<String>,
     /// The [`Catalog::foreign_timelines`].
     pub foreign_timelines: Vec<Timeline>,
+    /// The [`Catalog::abandoned_timelines`].
+    pub abandoned_timelines: Vec<Timeline>,
+    /// The [`Catalog::mixed`] ones.
+    pub mixed_timelines: Vec<Timeline>,
     pub damaged: Option<String>,
     pub expiry_held: Option<String>,
     pub short_of_space: Option<String>,
@@ -33,20 +35,32 @@ pub enum Cure {
     BackupIfWalArrives,
 }
 
-/// A trace of another cluster.
+/// Files that this cluster's history has not written.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Foreign {
     History(HistoryEnd),
-    /// The history file, WAL or backups of one of the cluster's timeline IDs.
+    /// The history file, WAL or backups of another timeline with one of the cluster's IDs. A former primary may have
+    /// written them.
     SameId(Timeline),
 }
 
-impl fmt::Display for Foreign {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Foreign::History(end) => end.fmt(f),
-            Foreign::SameId(timeline) => write!(f, "a second timeline {timeline}"),
+impl Foreign {
+    /// The finding for the operator; `None` if there is nothing.
+    pub fn describe(found: &[Self]) -> Option<String> {
+        let (mut histories, mut texts) = (Vec::new(), Vec::new());
+        for foreign in found {
+            match foreign {
+                Foreign::History(end) => histories.push(end.to_string()),
+                Foreign::SameId(timeline) => texts.push(format!(
+                    "timeline ID {timeline} was used twice: the archive has files of another server that ran on a \
+                     timeline {timeline} of its own"
+                )),
+            }
         }
+        if !histories.is_empty() {
+            texts.push(format!("another cluster has written to the stanza: {}", histories.join("; ")));
+        }
+        (!texts.is_empty()).then(|| texts.join("; "))
     }
 }
 
@@ -124,7 +138,7 @@ impl Catalog {
                 || own.span(run.timeline).is_some_and(|span| run.start < self.segment_size.start_of(span.start()))
         };
         let mut same_ids: Vec<_> = self.wal.iter().filter(is_outside).map(|run| run.timeline).collect();
-        same_ids.extend(&self.collisions);
+        same_ids.extend(self.collisions.iter().chain(&self.mixed));
         same_ids.extend(self.foreign_backups().iter().map(|it| it.timeline).filter(|it| !timelines.contains(it)));
         same_ids.sort();
         same_ids.dedup();

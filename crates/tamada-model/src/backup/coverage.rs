@@ -37,8 +37,8 @@ pub enum Uncovered {
     /// They were written at the same time, and nothing says which is the cluster's.
     SeveralHistories(Vec<HistoryEnd>),
     NoBackupOnTimeline(Timeline),
-    /// Another cluster has used this timeline's ID, and its history file is the one in the archive.
-    HistoryReplaced(Timeline),
+    /// The archive has the history file or WAL of another timeline with this ID.
+    IdUsedTwice(Timeline),
     UnknownSet(String),
     OtherVersion(FormerBackup),
     SetOnOtherBranch {
@@ -158,8 +158,8 @@ impl Catalog {
 
     /// Where the replay of the backup runs out of WAL, if it is known to be restorable.
     pub(super) fn end_after(&self, backup: &Backup, lineage: &Lineage) -> Result<WalEnd, Uncovered> {
-        if self.would_be_misled(backup, lineage.timeline()) {
-            return Err(Uncovered::HistoryReplaced(lineage.timeline()));
+        if let Some(timeline) = self.misleading_id(backup, lineage.timeline()) {
+            return Err(Uncovered::IdUsedTwice(timeline));
         }
         let stretch = self.stretches(lineage).into_iter().find(|stretch| stretch.includes(backup));
         let stretch = stretch.ok_or_else(|| Uncovered::BackupLacksWal {
@@ -332,10 +332,10 @@ impl fmt::Display for Uncovered {
             Uncovered::NoBackupOnTimeline(timeline) => {
                 write!(f, "no backup leads to timeline {timeline}. {SEE_RANGES}")
             }
-            Uncovered::HistoryReplaced(timeline) => write!(
+            Uncovered::IdUsedTwice(timeline) => write!(
                 f,
-                "the archive's history file of timeline {timeline} is another cluster's, so only a backup that was \
-                 taken on that timeline leads to it. For an earlier state, name its timeline with --target-timeline"
+                "timeline ID {timeline} was used twice, and the replay would follow the other timeline's files in the \
+                 archive. For an earlier state, name its timeline with --target-timeline"
             ),
             Uncovered::UnknownSet(label) => {
                 write!(f, "the repository has no backup \"{label}\". `tamadactl backups` lists the backups")

@@ -145,12 +145,35 @@ impl Catalog {
             let began_meanwhile = |branch: &Branch| {
                 foreign.contains(&branch.parent) || own.spans().any(|span| self.began_during(branch, span))
             };
-            // The cluster's own restore takes an ID above all that it abandons.
-            if timeline > own.timeline() || self.branch(timeline).is_some_and(began_meanwhile) {
+            let is_known_as_own = self.own_ids.contains(&timeline);
+            // The cluster's own promotion takes an ID above all that it abandons.
+            if timeline > own.timeline() || !is_known_as_own && self.branch(timeline).is_some_and(began_meanwhile) {
                 foreign.insert(timeline);
             }
         }
         foreign
+    }
+
+    /// The archived timelines that the cluster has written and left behind. The times in the archive cannot tell them
+    /// from foreign ones: a former primary that is promoted again archives its old timeline's last WAL only then.
+    pub fn abandoned_timelines(&self) -> Vec<Timeline> {
+        let Some(own) = self.own.map(|own| self.lineage(own)) else { return Vec::new() };
+        let is_abandoned = |timeline: &Timeline| *timeline < own.timeline() && own.span(*timeline).is_none();
+        self.timelines().into_iter().filter(|timeline| self.own_ids.contains(timeline)).filter(is_abandoned).collect()
+    }
+
+    /// Updates [`Self::mixed`]. `position` is the end of the primary's WAL, read after the archive. `has_other_wal` says
+    /// whether an archived segment differs from the primary's, if that is known.
+    ///
+    /// No later primary can compare an earlier timeline, which therefore stays mixed until its WAL has expired.
+    #[must_use]
+    pub fn compared_with_primary(mut self, position: Lsn, has_other_wal: Option<bool>) -> Self {
+        let Some(own) = self.own else { return self };
+        let is_mixed = has_other_wal.unwrap_or(self.mixed.contains(&own))
+            || self.wal.iter().any(|run| run.timeline == own && run.end > position);
+        self.mixed.retain(|timeline| *timeline < own && self.wal.iter().any(|run| run.timeline == *timeline));
+        self.mixed.extend(is_mixed.then_some(own));
+        self
     }
 
     /// Whether `other` began while the cluster wrote the WAL of `own`.
@@ -199,9 +222,17 @@ impl Catalog {
         bases.iter().find(|backup| !backup.is_in(&own))
     }
 
-    /// Whether the replay of this backup would read another cluster's history file, and so follow that one's fork.
+    /// The ID under which the replay of this backup would read another timeline's history file or WAL, and follow it
+    /// without an error.
+    pub(super) fn misleading_id(&self, backup: &Backup, target: Timeline) -> Option<Timeline> {
+        let is_replayed =
+            |timeline: &Timeline| *timeline >= backup.timeline && self.lineage(target).span(*timeline).is_some();
+        let has_other_history = backup.timeline != target && self.collisions.contains(&target);
+        self.mixed.iter().copied().find(is_replayed).or(has_other_history.then_some(target))
+    }
+
     pub(super) fn would_be_misled(&self, backup: &Backup, target: Timeline) -> bool {
-        backup.timeline != target && self.collisions.contains(&target)
+        self.misleading_id(backup, target).is_some()
     }
 
     pub(super) fn end_of(&self, timeline: Timeline) -> HistoryEnd {

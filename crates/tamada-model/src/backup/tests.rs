@@ -49,6 +49,8 @@ fn catalog(backups: Vec<Backup>, branches: Vec<Branch>, wal: Vec<WalRun>) -> Cat
         wal,
         own: None,
         collisions: vec![],
+        own_ids: vec![],
+        mixed: vec![],
         others: vec![],
     }
 }
@@ -359,7 +361,7 @@ fn the_clusters_own_abandoned_timelines_are_not_foreign() {
 #[test]
 fn the_leaders_history_replaces_another_with_the_same_id() {
     let own = drilled().led_by(&history(&[(1, 10)], 2));
-    check(&own, at(8, 0), "the archive's history file of timeline 2 is another cluster's…--target-timeline");
+    check(&own, at(8, 0), "timeline ID 2 was used twice…--target-timeline");
     check(&own, on(1, at(8, 0)), "B on 1.");
     let mut cured = own.clone();
     cured.backups.push(backup("C", 2, 11));
@@ -370,6 +372,42 @@ fn the_leaders_history_replaces_another_with_the_same_id() {
     assert_eq!(own.clone().led_by(&history(&[(1, 10)], 2)), own);
     let ahead = plain().led_by(&history(&[], 1)).foreign_histories(lsn(8, 5), time(10, 0));
     assert_eq!(ahead, [Foreign::SameId(timeline(1))]);
+}
+
+/// The primary of timeline 2 is lost. The former one archives its last segment in minute 20, and is promoted to 3.
+#[test]
+fn a_timeline_that_a_manual_failover_has_abandoned_is_not_foreign() {
+    let wal = vec![WalRun { archived_at: time(20, 0), ..run(1, 1, 6) }, run(2, 6, 9), run(3, 7, 21)];
+    let branches = vec![branch(2, 1, 6, false, 6), branch(3, 1, 7, false, 20)];
+    let own = Catalog { branches, wal, ..plain() }.led_by(&history(&[(1, 7)], 3));
+    assert_eq!((foreign(&own, 22), own.abandoned_timelines()), ("2".into(), vec![]), "the times alone mislead");
+    let own = Catalog { own_ids: [1, 2, 3].map(timeline).into(), ..own };
+    assert_eq!((foreign(&own, 22), own.abandoned_timelines()), (String::new(), vec![timeline(2)]));
+    check(&own, at(8, 0), "B on 2.");
+    check(&own, at(21, 0), "B on 3.");
+}
+
+/// Both promotions were at one position, so the history file is right for both.
+#[test]
+fn no_replay_passes_through_wal_of_another_timeline_with_the_same_id() {
+    let (branches, wal) = (vec![branch(2, 1, 6, false, 20)], vec![run(1, 1, 5), run(2, 6, 9)]);
+    let own = Catalog { branches, wal, ..plain() }.led_by(&history(&[(1, 6)], 2));
+    let mixed = own.clone().compared_with_primary(lsn(12, 0), Some(true));
+    assert_eq!(own.clone().compared_with_primary(lsn(8, 0), Some(false)), mixed, "the archive is ahead");
+    assert_eq!(mixed.clone().compared_with_primary(lsn(12, 0), None), mixed);
+    assert_eq!(mixed.clone().compared_with_primary(lsn(12, 0), Some(false)), own);
+    assert_eq!(mixed.cover_all_wal(timeline(2)), Err(Uncovered::IdUsedTwice(timeline(2))));
+    check(&mixed, on(1, at(5, 20)), "B on 1.");
+    let finding = Foreign::describe(&mixed.foreign_histories(lsn(12, 0), time(22, 0))).unwrap();
+    assert!(finding.starts_with("timeline ID 2 was used twice") && !finding.contains("cluster"), "{finding}");
+
+    let mut later = mixed.led_by(&history(&[(1, 6), (2, 10)], 3)).compared_with_primary(lsn(30, 0), Some(false));
+    later.wal.push(run(3, 10, 25));
+    assert_eq!(later.check_reach(lsn(26, 0)), Err(Uncovered::IdUsedTwice(timeline(2))));
+    later.backups.push(backup("C", 3, 24));
+    assert_eq!(later.check_reach(lsn(26, 0)), Ok(()));
+    later.wal.retain(|run| run.timeline == timeline(3));
+    assert_eq!(later.compared_with_primary(lsn(30, 0), Some(false)).mixed, []);
 }
 
 #[test]

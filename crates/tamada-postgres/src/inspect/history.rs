@@ -1,7 +1,8 @@
-//! Reads timeline history files.
+//! Reads timeline history files, and writes placeholders for them.
 
 use std::fs;
-use std::path::Path;
+use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use tamada_model::{HistoryFile, Lineage, Lsn, StaleHistoryFile, Timeline, WalPoint};
@@ -9,6 +10,19 @@ use tamada_model::{HistoryFile, Lineage, Lsn, StaleHistoryFile, Timeline, WalPoi
 /// `%08X.history`
 pub(crate) fn file_name(timeline: Timeline) -> String {
     format!("{:08X}.history", timeline.number())
+}
+
+pub(crate) fn path(data_dir: &Path, timeline: Timeline) -> PathBuf {
+    data_dir.join("pg_wal").join(file_name(timeline))
+}
+
+/// Writes a history file without entries, which no standby follows, unless the timeline has a file.
+pub(crate) fn reserve(data_dir: &Path, timeline: Timeline, why: &str) -> io::Result<()> {
+    match fs::File::create_new(path(data_dir, timeline)) {
+        Ok(mut file) => writeln!(file, "# Timeline {timeline} {why}.").and_then(|()| file.sync_all()),
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+        Err(error) => Err(error),
+    }
 }
 
 /// The timeline in the name of a history file.
@@ -64,7 +78,7 @@ pub(crate) fn after(data_dir: &Path, from: Timeline, last: Timeline) -> Vec<Line
 
 /// The local file; `None` if there is none or it cannot be read.
 pub(crate) fn read(data_dir: &Path, timeline: Timeline) -> Option<HistoryFile> {
-    let path = data_dir.join("pg_wal").join(file_name(timeline));
+    let path = path(data_dir, timeline);
     let text = fs::read_to_string(&path).ok()?;
     let modified = fs::metadata(&path).ok()?.modified().ok()?;
     let since = modified.duration_since(UNIX_EPOCH).ok()?;
@@ -77,7 +91,7 @@ pub(crate) fn read(data_dir: &Path, timeline: Timeline) -> Option<HistoryFile> {
 
 /// PostgreSQL tries consecutive timeline IDs and takes the last one before a gap (`findNewestTimeLine` in timeline.c).
 pub(crate) fn newest(data_dir: &Path, from: Timeline) -> Timeline {
-    let exists = |timeline: &Timeline| data_dir.join("pg_wal").join(file_name(*timeline)).exists();
+    let exists = |timeline: &Timeline| path(data_dir, *timeline).exists();
     from.successors(Timeline::LAST).take_while(exists).last().unwrap_or(from)
 }
 

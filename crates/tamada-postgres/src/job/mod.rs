@@ -42,7 +42,6 @@ mod unreached_timeline;
 use tamada_model::{Job, JobEnd, State};
 
 pub use handle::{CancelToken, Cancellation, JobHandle, JobProgress};
-pub(crate) use pitr::reserve_timeline;
 pub use post_bootstrap::REWIND_FUNCTIONS;
 pub(crate) use repository_bootstrap::is_built_in;
 pub use repository_bootstrap::{BackedUpSettings, PlannedRestore, RestorePlanner};

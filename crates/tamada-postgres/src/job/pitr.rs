@@ -4,7 +4,7 @@
 //! starts marked data: it is incomplete, or an ordinary start would replay past the target.
 
 use std::fs;
-use std::io::{self, Write as _};
+use std::io;
 use std::path::Path;
 use std::time::Duration;
 
@@ -170,15 +170,6 @@ impl Postgres {
 /// file may never have been archived. A streaming standby also asks the primary for the file of every ID below the
 /// primary's own, and cannot follow if one is missing.
 pub(super) fn reserve_timelines(data_dir: &Path, last: Timeline) -> io::Result<()> {
-    let reserve = |timeline| reserve_timeline(data_dir, timeline, "was abandoned by a point-in-time recovery");
+    let reserve = |timeline| history::reserve(data_dir, timeline, "was abandoned by a point-in-time recovery");
     Timeline::FIRST.successors(last).try_for_each(reserve)
-}
-
-/// Writes a history file without entries, which no standby follows, unless the timeline has a file.
-pub(crate) fn reserve_timeline(data_dir: &Path, timeline: Timeline, why: &str) -> io::Result<()> {
-    match fs::File::create_new(data_dir.join("pg_wal").join(history::file_name(timeline))) {
-        Ok(mut file) => writeln!(file, "# Timeline {timeline} {why}.").and_then(|()| file.sync_all()),
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
-        Err(error) => Err(error),
-    }
 }

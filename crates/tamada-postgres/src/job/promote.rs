@@ -41,7 +41,7 @@ impl Postgres {
         if let Err(error) = self.restore_histories().await {
             tracing::warn!("{}", error.with_causes());
         }
-        if let Err(error) = self.skip_foreign_timelines().await {
+        if let Err(error) = self.skip_taken_timelines().await {
             tracing::warn!("{}", error.with_causes());
         }
         self.pg_ctl_promote().await?;

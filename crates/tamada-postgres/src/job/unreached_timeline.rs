@@ -110,7 +110,7 @@ impl Postgres {
         has_leaders_file && later.iter().map(Lineage::timeline).any(is_skipped)
     }
 
-    pub(super) async fn newest_history(&self) -> Option<Timeline> {
+    pub(crate) async fn newest_history(&self) -> Option<Timeline> {
         let recorded = self.0.data.with(|data| data.timeline())?;
         self.files_quick(move |config| Ok(history::newest(&config.data_dir, recorded))).await.ok()
     }

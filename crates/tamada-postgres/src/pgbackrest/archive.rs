@@ -23,7 +23,7 @@ pub(super) async fn read(repository: &Repository, stanza: info::Stanza) -> Resul
     Ok(Catalog { wal: runs(&listing, stanza.catalog.segment_size), branches, ..stanza.catalog })
 }
 
-async fn list(repository: &Repository, archives: &[String], options: &[&str]) -> Result<Listing, PgError> {
+pub(super) async fn list(repository: &Repository, archives: &[String], options: &[&str]) -> Result<Listing, PgError> {
     let mut listing = Listing::new();
     for archive in archives {
         let entries = repository.json(&[&["repo-ls"], options, &[archive.as_str()]].concat()).await?;
@@ -91,12 +91,16 @@ pub fn history_text(branch: &Branch, known: &BTreeMap<Timeline, Branch>) -> Stri
     ancestors.into_iter().rev().map(line).collect()
 }
 
-async fn read_branches(repository: &Repository, listing: &Listing) -> Result<BTreeMap<Timeline, Branch>, PgError> {
-    let paths: BTreeMap<Timeline, &str> = listing
+pub(super) fn history_files(listing: &Listing) -> BTreeMap<Timeline, &str> {
+    listing
         .keys()
         .filter(|path| path.ends_with(".history"))
         .filter_map(|path| Some((history::timeline_of(Path::new(file_name(path)))?, path.as_str())))
-        .collect();
+        .collect()
+}
+
+async fn read_branches(repository: &Repository, listing: &Listing) -> Result<BTreeMap<Timeline, Branch>, PgError> {
+    let paths = history_files(listing);
     let archived: BTreeMap<Timeline, Wall> = paths.iter().map(|(timeline, path)| (*timeline, listing[*path])).collect();
     let mut known = BTreeMap::new();
     // A history file describes all ancestors, so only the newest one and those of abandoned timelines are fetched.

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use tamada_model::{
-    Backup, Catalog, Cure, Lineage, Lsn, RepositoryCheck, Restorability, SegmentSize, SystemId, WalBytes, WalPoint,
-    Wall,
+    Backup, Catalog, Cure, Foreign, Lineage, Lsn, RepositoryCheck, Restorability, SegmentSize, SystemId, WalBytes,
+    WalPoint, Wall,
 };
 use tamada_net::clock::Deadline;
 
@@ -62,20 +62,24 @@ impl PgBackRest {
                 return Ok(incomplete(format!("cannot read the pgBackRest repository: {}", why_unreadable(&error))));
             }
         };
-        let usable = catalog.last_usable_backup();
-        if let Some(Restorability::Unknown(why)) = usable.map(|backup| catalog.restorability(backup)) {
+        if let Some(Restorability::Unknown(why)) =
+            catalog.last_usable_backup().map(|backup| catalog.restorability(backup))
+        {
             return Ok(incomplete(why));
         }
-        let foreign = catalog.foreign_histories(self.primary().await?.position, now);
-        let foreign: Vec<String> = foreign.iter().map(ToString::to_string).collect();
-        check.foreign =
-            (!foreign.is_empty()).then(|| format!("another cluster has written to the stanza: {}", foreign.join("; ")));
+        let position = self.primary().await?.position;
+        let refused = if primary.is_archiver_failing { &primary.waiting[..] } else { &[] };
+        let has_other_wal = self.has_other_wal(&catalog, refused).await;
+        let catalog = self.history.with(|history| history.annotate(catalog));
+        let catalog = catalog.compared_with_primary(position, has_other_wal.ok());
+        check.foreign = Foreign::describe(&catalog.foreign_histories(position, now));
         check.foreign_timelines = catalog.foreign_timelines().into_iter().collect();
+        (check.abandoned_timelines, check.mixed_timelines) = (catalog.abandoned_timelines(), catalog.mixed.clone());
         check.expiry_held = catalog.expiry_hold();
 
         let archived = primary.archived(catalog.segment_size);
         let minimal_wal = minimal_wal.filter(|point| primary.history.passes_through(*point));
-        let unlogged = minimal_wal.zip(usable).filter(|(point, it)| it.start_lsn <= point.lsn);
+        let unlogged = minimal_wal.zip(catalog.last_usable_backup()).filter(|(point, it)| it.start_lsn <= point.lsn);
         let unlogged =
             unlogged.map(|(_, it)| format!("PostgreSQL has run with wal_level=minimal since backup {}", it.label));
         let gap = || catalog.check_reach(archived).err().map(|why| why.to_string());

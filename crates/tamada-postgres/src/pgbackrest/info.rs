@@ -82,6 +82,8 @@ fn contents(info: &Value, stanza: &str) -> Option<Stanza> {
         wal: Vec::new(),
         own: None,
         collisions: Vec::new(),
+        own_ids: Vec::new(),
+        mixed: Vec::new(),
         others: Vec::new(),
     };
     let ids = info["archive"].as_array()?.iter().filter(is_current).filter_map(|archive| archive["id"].as_str());

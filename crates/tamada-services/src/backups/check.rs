@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tamada_model::{Cure, JobEnd, Mono, RepositoryCheck, SystemId, WalPoint};
+use tamada_model::{Cure, JobEnd, Mono, RepositoryCheck, SystemId, Timeline, WalPoint};
 use tamada_net::clock;
 use tamada_postgres::{PgBackRest, PgError, Postgres, Recheck};
 use tamada_process::runner::{AbortOnDrop, Runner};
@@ -202,10 +202,14 @@ impl State {
                 let texts: Vec<&str> = found.iter().filter_map(text).collect();
                 (!texts.is_empty()).then(|| one_line(&texts.join("; "))).or(before.filter(|_| !is_complete))
             };
-            let timelines = found.iter().flat_map(|it| &it.foreign_timelines).map(|timeline| timeline.number());
-            let timelines = timelines.chain(before.foreign_timelines.into_iter().filter(|_| !is_complete));
+            let ids = |of: fn(&RepositoryCheck) -> &[Timeline], before: Vec<u32>| -> Vec<u32> {
+                let found = found.iter().flat_map(of).map(|timeline| timeline.number());
+                found.chain(before.into_iter().filter(|_| !is_complete)).collect::<BTreeSet<_>>().into_iter().collect()
+            };
             tasks.check = Some(Check {
-                foreign_timelines: timelines.collect::<BTreeSet<_>>().into_iter().collect(),
+                foreign_timelines: ids(|it| &it.foreign_timelines, before.foreign_timelines),
+                abandoned_timelines: ids(|it| &it.abandoned_timelines, before.abandoned_timelines),
+                mixed_timelines: ids(|it| &it.mixed_timelines, before.mixed_timelines),
                 unrestorable: if is_certain {
                     join(|it| it.unrestorable.as_deref(), None)
                 } else {

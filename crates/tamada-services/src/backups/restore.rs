@@ -9,7 +9,7 @@ use futures_util::FutureExt as _;
 use tamada_config::restored::{self, Former, Restored, Source};
 use tamada_config::{Layers, VipConfig, backup_repository, format_errors};
 use tamada_model::{
-    Catalog, CatalogDepth, Lsn, RecoveryTarget, RestorePlan, RestoreRequest, StoppedRecovery, Uncovered,
+    Catalog, CatalogDepth, Lsn, RecoveryTarget, RestorePlan, RestoreRequest, StoppedRecovery, Timeline, Uncovered,
 };
 use tamada_net::clock;
 use tamada_postgres::{BackedUpSettings, PgBackRest, PgError, PlannedRestore, Postgres, RecordReader};
@@ -77,9 +77,16 @@ impl Planner {
         let owner = ClusterRecord::owner(&records).cloned();
         let of_records = records.iter().filter_map(|record| Some(record.lineage()?.timeline()));
         let highest_timeline = of_records.fold(catalog.newest_timeline(), Ord::max);
+        let mixed = owner.iter().flat_map(|owner| &owner.history).flat_map(|history| &history.mixed);
+        let mixed: Vec<Timeline> = mixed.copied().filter_map(Timeline::new).collect();
         let catalog = match owner.as_ref().and_then(ClusterRecord::lineage) {
-            Some(history) if attempt.source.timeline.is_none() => catalog.following(&history),
-            Some(_) | None => catalog,
+            Some(history) if attempt.source.timeline.is_none() => Catalog { mixed, ..catalog }.following(&history),
+            Some(_) | None => {
+                for timeline in mixed {
+                    tracing::warn!("timeline ID {timeline} was used twice; its archived WAL is not all the cluster's");
+                }
+                catalog
+            }
         };
         let plan = attempt.choose_backup(&catalog.assuming_present())?;
         let (Attempt { layers, source, .. }, handovers) = (attempt, self.handovers.clone());

@@ -97,7 +97,9 @@ fn is_on_duty(report: &Report, cluster: &Cluster, has_claim: bool) -> bool {
 fn history(report: &Report, cluster: &Cluster) -> Option<History> {
     let data = report.postgres.as_ref()?.data.present()?;
     // The member key follows a promotion a moment later than the probe.
-    data.lineage(cluster.member(&report.name)?.timeline?).as_ref().map(History::from)
+    let lineage = data.lineage(cluster.member(&report.name)?.timeline?)?;
+    let mixed = BackupTasks::of(cluster).check.unwrap_or_default().mixed_timelines;
+    Some(History { mixed, ..History::from(&lineage) })
 }
 
 fn writers(cluster: &Cluster) -> BTreeSet<String> {

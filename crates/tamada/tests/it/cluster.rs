@@ -363,6 +363,21 @@ impl TestCluster {
         self.base.join(format!("pg-{}", self.members[index].name))
     }
 
+    /// For a member whose agent does not run.
+    pub fn pg_ctl(&self, index: usize, arguments: &[&str]) {
+        let mut command = self.command(&server_program("pg_ctl"));
+        command.arg("-D").arg(self.data_dir(index)).args(["-w", "-l", "by-hand.log"]).args(arguments);
+        assert!(command.status().unwrap().success(), "pg_ctl {arguments:?}");
+    }
+
+    /// Starts a stopped member's PostgreSQL on a new timeline, of which the DCS knows nothing.
+    pub fn promote_by_hand(&self, index: usize) {
+        let mut signal = self.command("touch".as_ref());
+        assert!(signal.arg(self.data_dir(index).join("standby.signal")).status().unwrap().success());
+        self.pg_ctl(index, &["start"]);
+        self.pg_ctl(index, &["promote"]);
+    }
+
     pub fn wait_for_exit(&mut self, index: usize) -> Option<i32> {
         let mut agent = self.members[index].agent.take()?;
         wait("the agent ends by itself", || agent.try_wait().expect("the process is a child of the test")).code()

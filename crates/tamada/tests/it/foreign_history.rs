@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::cluster::{TestCluster, server_program, wait};
+use crate::cluster::{TestCluster, wait};
 use crate::dcs::DcsKind;
 use crate::testbed::pgbackrest;
 
@@ -30,20 +30,14 @@ fn require_password(cluster: &TestCluster, member: usize) {
     fs::write(cluster.config(member), text).unwrap();
 }
 
-fn pg_ctl(cluster: &TestCluster, arguments: &[&str]) {
-    let mut command = cluster.command(&server_program("pg_ctl"));
-    command.arg("-D").arg(cluster.data_dir(DRILL)).args(["-w", "-l", "drill.log"]).args(arguments);
-    assert!(command.status().unwrap().success(), "pg_ctl {arguments:?}");
-}
-
 /// Restores the archive's end, promotes to timeline 2, deletes the rows, and takes a backup, whose label it returns.
 fn drill(cluster: &TestCluster) -> String {
     pgbackrest::run(cluster, DRILL, &["restore"]);
     let (port, push) = (cluster.members[DRILL].postgres, pgbackrest::command_line(cluster, DRILL));
-    pg_ctl(cluster, &["-o", &format!("-p {port} -c archive_command='{push} archive-push %p'"), "start"]);
+    cluster.pg_ctl(DRILL, &["-o", &format!("-p {port} -c archive_command='{push} archive-push %p'"), "start"]);
     wait("the drill is promoted", || cluster.sql(DRILL, "delete from t; checkpoint").ok());
     let label = pgbackrest::backup(cluster, DRILL, "full");
-    pg_ctl(cluster, &["-m", "immediate", "stop"]);
+    cluster.pg_ctl(DRILL, &["-m", "immediate", "stop"]);
     label
 }
 

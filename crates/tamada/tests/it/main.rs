@@ -76,6 +76,7 @@ mod startup;
 mod stored_formats;
 mod synchronous;
 mod testbed;
+mod timeline_ids;
 mod tls_warnings;
 mod upgrade;
 mod vip;

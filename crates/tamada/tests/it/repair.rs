@@ -134,7 +134,7 @@ fn diverged_data_is_kept_while_a_rewind_is_refused_and_replaced_once_one_has_rui
     assert!(!cluster.data_dir(A).with_extension("rewind-underway").exists());
 }
 
-/// a restarts onto timeline 2, commits and fails. b knows nothing of that timeline, and takes the same ID.
+/// a is promoted by hand to timeline 2, commits and fails. The DCS knows nothing of that, and b takes the same ID.
 #[test]
 fn a_member_with_a_timeline_id_collision_sets_its_data_aside_and_returns() {
     let mut cluster = TestCluster::with_short_ttl(DcsKind::Etcd, 2);
@@ -144,10 +144,10 @@ fn a_member_with_a_timeline_id_collision_sets_its_data_aside_and_returns() {
     cluster.start(B);
     cluster.wait_for_cluster(1);
     [B, A].into_iter().for_each(|member| _ = cluster.stop(member));
-    cluster.start(A);
-    wait("a takes writes", || cluster.sql(A, "create table if not exists only_here ()").ok());
+    cluster.promote_by_hand(A);
+    cluster.sql(A, "create table only_here ()").unwrap();
     let table = cluster.sql(A, "select pg_relation_filepath('only_here')").unwrap();
-    cluster.kill_host(A);
+    cluster.pg_ctl(A, &["-m", "immediate", "stop"]);
     cluster.start(B);
     wait("b leads", || cluster.sql(B, "create table if not exists late ()").ok());
 

@@ -167,7 +167,8 @@ mod tests {
     fn a_cluster_knows_its_own_record_when_the_dcs_has_forgotten_it() {
         let history = |ids: &[u32]| {
             let (timeline, ancestors) = ids.split_last().unwrap();
-            History { timeline: *timeline, ancestors: ancestors.iter().map(|id| (*id, format!("0/{id}"))).collect() }
+            let ancestors = ancestors.iter().map(|id| (*id, format!("0/{id}"))).collect();
+            History { timeline: *timeline, ancestors, mixed: Vec::new() }
         };
         let on = |id, term, ids: &[u32]| ClusterRecord { history: Some(history(ids)), ..record(id, term, &[]) };
         let (members, ours) = (BTreeSet::from(["db1".to_owned()]), history(&[1, 2, 3]));
@@ -187,9 +188,9 @@ mod tests {
     #[test]
     fn a_cluster_that_moves_enters_only_an_unused_stanza_or_its_own() {
         let members = BTreeSet::from(["db1".to_owned()]);
-        let ours = History { timeline: 22, ancestors: vec![(1, "0/1".to_owned())] };
+        let ours = History { timeline: 22, ancestors: vec![(1, "0/1".to_owned())], mixed: Vec::new() };
         let on = |timeline, leader: &str| {
-            let history = Some(History { timeline, ancestors: Vec::new() });
+            let history = Some(History { timeline, ancestors: Vec::new(), mixed: Vec::new() });
             [ClusterRecord { history, leader: leader.to_owned(), ..record("a", 3, &[]) }]
         };
         let entered = |records: &[ClusterRecord], has_wal, wait| {

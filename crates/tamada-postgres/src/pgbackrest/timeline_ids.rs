@@ -1,0 +1,99 @@
+//! Compares the archive with the primary's timeline IDs: each needs a history file, and none may have the WAL of another
+//! promotion.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
+
+use tamada_model::{Catalog, Lineage, TAKEOVER_SKIP, Timeline};
+
+use super::tail::scratch_directory;
+use super::{PgBackRest, archive};
+use crate::PgError;
+use crate::inspect::history;
+
+impl PgBackRest {
+    /// Copies those history files from `pg_wal` that a restore to `latest` looks for and no repository has. They are not
+    /// left to the archiver, because pgBackRest would replace a real file with a placeholder.
+    pub(crate) async fn archive_missing_histories(&self, own: &Lineage) -> Result<(), PgError> {
+        let mut missing = ids_on_the_way(own);
+        if missing.is_empty() || self.tool().is_err() {
+            return Ok(());
+        }
+        let (mut archived, mut oldest_backup) = (BTreeSet::new(), own.timeline());
+        for one in self.repositories().await? {
+            let mut repository = one.repository()?;
+            let stanza = one.read_stanza(&mut repository).await?;
+            let system = self.data.with(|data| data.system_id);
+            stanza.catalog.check_system(system).map_err(|why| PgError::Misconfigured(why.to_string()))?;
+            oldest_backup = stanza.catalog.backups.iter().map(|backup| backup.timeline).fold(oldest_backup, Ord::min);
+            let listing = archive::list(&repository, &stanza.archives, &[]).await?;
+            archived.extend(archive::history_files(&listing).into_keys());
+        }
+        missing.retain(|timeline| *timeline > oldest_backup && !archived.contains(timeline));
+        // A server whose newest history file is a placeholder does not start.
+        if !missing.is_empty() && !archived.contains(&own.timeline()) {
+            return Err(PgError::Misconfigured(format!("{} is not archived", history::file_name(own.timeline()))));
+        }
+        for timeline in missing {
+            let mut repository = self.repository()?;
+            repository.config.repo = None;
+            let file = history::path(&self.files.data_dir(), timeline).display().to_string();
+            repository.run(&["archive-push", "--no-archive-async", "--reset-archive-push-queue-max", &file]).await?;
+            tracing::info!("archived {file}, without which a restore to the latest timeline would end early");
+        }
+        Ok(())
+    }
+
+    /// Whether the archive has other WAL under the name of a segment that is `waiting` for the archiver.
+    pub(super) async fn has_other_wal(&self, catalog: &Catalog, waiting: &[String]) -> Result<bool, PgError> {
+        let is_archived = |name: &&String| {
+            catalog.segment_size.parse_file_name(name).is_some_and(|(timeline, start)| {
+                Some(timeline) == catalog.own
+                    && catalog.wal.iter().any(|run| run.timeline == timeline && (run.start..run.end).contains(&start))
+            })
+        };
+        let Some(name) = waiting.iter().find(is_archived).cloned() else { return Ok(false) };
+        let mut repository = self.repository()?;
+        repository.config.repo = Some(catalog.repo);
+        let directory = scratch_directory(&self.files, &self.markers, "compared-wal").await?;
+        let fetched = self.fetch_segment(&repository, &name, &directory.join(&name)).await;
+        let compare = move |data_dir: &Path| {
+            let [theirs, ours] = [directory.join(&name), data_dir.join("pg_wal").join(&name)].map(fs::read);
+            fs::remove_dir_all(&directory).map_err(PgError::file("removing", &directory))?;
+            fetched?;
+            let differs = theirs.and_then(|theirs| Ok(theirs != ours?));
+            differs.map_err(PgError::file("comparing a WAL segment in", data_dir))
+        };
+        self.files.run(move |config| compare(&config.data_dir)).await
+    }
+}
+
+/// The IDs below the primary's. Those that a takeover has skipped are left to the original, which may still run.
+fn ids_on_the_way(own: &Lineage) -> Vec<Timeline> {
+    let is_takeover =
+        |parent: Timeline, child: Timeline| child.number().saturating_sub(parent.number()) >= TAKEOVER_SKIP;
+    let first = own.spans().rfind(|span| span.fork.is_none_or(|fork| is_takeover(fork.timeline, span.timeline)));
+    let first = first.map_or(own.timeline(), |span| span.timeline);
+    first.successors(own.timeline()).filter(|timeline| *timeline < own.timeline()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use tamada_model::Lsn;
+
+    use super::*;
+
+    #[test]
+    fn every_lower_id_since_the_last_takeover_needs_a_file() {
+        let ids = |history: &[u32]| {
+            let mut timelines: Vec<Timeline> = history.iter().copied().filter_map(Timeline::new).collect();
+            let last = timelines.pop().unwrap();
+            let own = Lineage::new(timelines.into_iter().map(|timeline| (timeline, Lsn::new(7)).into()), last);
+            ids_on_the_way(&own).into_iter().map(Timeline::number).collect::<Vec<_>>()
+        };
+        assert_eq!(ids(&[1, 3, 5]), [2, 3, 4]);
+        assert_eq!(ids(&[1, 2, 22, 24]), [23]);
+        assert!(ids(&[1, 2]).is_empty() && ids(&[1, 21]).is_empty());
+    }
+}

@@ -1,0 +1,102 @@
+//! Promotions of a member that has missed a timeline, and what the archive can restore afterwards.
+
+use std::fs;
+
+use serde_json::json;
+
+use crate::cluster::{TestCluster, wait};
+use crate::dcs::DcsKind;
+use crate::testbed::pgbackrest;
+
+const A: usize = 0;
+const B: usize = 1;
+/// This member has no agent. A restore by hand uses its directory and its port.
+const COPY: usize = 2;
+
+fn rows(cluster: &TestCluster, member: usize) -> Option<String> {
+    cluster.sql(member, "select array_agg(n order by n) from t").ok()
+}
+
+/// a leads on timeline 1 and has a backup. Both members have row 1.
+fn backed_up(b_archives: bool) -> TestCluster {
+    let mut cluster = TestCluster::with_short_ttl(DcsKind::Etcd, 3);
+    pgbackrest::configure(&mut cluster);
+    if !b_archives {
+        cluster.members[B].parameters = cluster.members[B].parameters.replace("archive-push", "no-such-command");
+        cluster.write_configuration(B, "");
+    }
+    cluster.start(A);
+    cluster.wait_for_cluster(0);
+    cluster.start(B);
+    cluster.configure(A, &json!({"maximum_lag_on_failover": 1 << 30}));
+    pgbackrest::create_stanza(&cluster, A);
+    cluster.sql(A, "create table t (n int)").unwrap();
+    pgbackrest::backup(&cluster, A, "full");
+    cluster.sql(A, "insert into t values (1)").unwrap();
+    wait("b has the row", || rows(&cluster, B).filter(|rows| rows == "{1}"));
+    cluster
+}
+
+/// a is lost, b takes over on timeline 2 and is lost too, and a returns.
+fn two_losses(b_archives: bool) {
+    let mut cluster = backed_up(b_archives);
+    cluster.kill_host(A);
+    wait("b takes writes", || cluster.sql(B, "insert into t values (2)").ok());
+    wait("b has published its timeline", || cluster.get(B, "/history").filter(|(_, body)| body.contains("\"b\"")));
+    if b_archives {
+        pgbackrest::archive_wal(&cluster, B);
+    }
+    cluster.kill_host(B);
+    cluster.start(A);
+    wait("a takes writes", || cluster.sql(A, "insert into t values (3)").ok());
+    assert!(pgbackrest::archive_wal(&cluster, A).starts_with("00000003"));
+
+    let archive = fs::read_dir(pgbackrest::repository(&cluster).join("archive").join(pgbackrest::STANZA)).unwrap();
+    let archive = archive.flatten().map(|entry| entry.path()).find(|path| path.is_dir()).unwrap();
+    let history = || fs::read_to_string(archive.join("00000002.history")).ok();
+    wait("the archive has a file for timeline 2", history);
+    pgbackrest::run(&cluster, COPY, &["--archive-mode=off", "restore"]);
+    cluster.pg_ctl(COPY, &["-o", &format!("-p {}", cluster.members[COPY].postgres), "start"]);
+    wait("the copy is promoted", || cluster.sql(COPY, "create table promoted ()").ok());
+    assert_eq!(rows(&cluster, COPY).unwrap(), "{1,3}");
+    cluster.pg_ctl(COPY, &["-m", "immediate", "stop"]);
+    assert_eq!(history().unwrap().starts_with("1\t"), b_archives, "a placeholder replaces no real file");
+    let (listing, _) = cluster.ctl(A, &["backups"]);
+    assert_eq!(listing.contains("abandoned by a failover"), b_archives, "{listing}");
+
+    cluster.start(B);
+    wait("b follows a", || rows(&cluster, B).filter(|rows| rows == "{1,3}"));
+}
+
+#[test]
+fn a_promotion_skips_the_archived_timeline_that_its_member_has_missed() {
+    two_losses(true);
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn a_restore_by_hand_gets_past_a_skipped_id_that_was_never_archived() {
+    two_losses(false);
+}
+
+/// b is promoted by hand and archives timeline 2. The DCS knows nothing of that, so a takes the same ID.
+#[test]
+#[ignore = "make test-all"]
+fn an_id_that_is_used_twice_is_reported_and_not_restored() {
+    let mut cluster = backed_up(true);
+    [B, A].into_iter().for_each(|member| _ = cluster.stop(member));
+    cluster.promote_by_hand(B);
+    cluster.sql(B, "insert into t values (2)").unwrap();
+    (0..3).for_each(|_| _ = pgbackrest::archive_wal(&cluster, B));
+    cluster.pg_ctl(B, &["-m", "immediate", "stop"]);
+
+    cluster.start(A);
+    wait("a takes writes", || cluster.sql(A, "insert into t values (3)").ok());
+    let switch = "select pg_switch_wal() from pg_logical_emit_message(false, 'test', '')";
+    (0..4).for_each(|_| _ = cluster.sql(A, switch).unwrap());
+    let doctor = || Some(cluster.ctl(A, &["doctor"]).0).filter(|found| found.contains("timeline ID 2 was used twice"));
+    let doctor = wait("doctor names the cause", doctor);
+    assert!(!doctor.contains("another cluster"), "{doctor}");
+    let (verified, code) = cluster.ctl(A, &["backups", "verify"]);
+    assert!(code != Some(0) && verified.contains("timeline ID 2 was used twice"), "{verified}");
+}
