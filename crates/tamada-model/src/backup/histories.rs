@@ -162,17 +162,18 @@ impl Catalog {
         self.timelines().into_iter().filter(|timeline| self.own_ids.contains(timeline)).filter(is_abandoned).collect()
     }
 
-    /// Updates [`Self::mixed`]. `position` is the end of the primary's WAL, read after the archive. `has_other_wal` says
-    /// whether an archived segment differs from the primary's, if that is known.
+    /// Updates [`Self::mixed`]. `position` is the end of the primary's WAL, read after the archive. `differing` are the
+    /// timelines of which an archived segment differs from the primary's, if that is known.
     ///
-    /// No later primary can compare an earlier timeline, which therefore stays mixed until its WAL has expired.
+    /// The next primary has nothing to compare, so an ancestor stays mixed as long as a backup needs its WAL.
     #[must_use]
-    pub fn compared_with_primary(mut self, position: Lsn, has_other_wal: Option<bool>) -> Self {
+    pub fn compared_with_primary(mut self, position: Lsn, differing: Option<&[Timeline]>) -> Self {
         let Some(own) = self.own else { return self };
-        let is_mixed = has_other_wal.unwrap_or(self.mixed.contains(&own))
-            || self.wal.iter().any(|run| run.timeline == own && run.end > position);
-        self.mixed.retain(|timeline| *timeline < own && self.wal.iter().any(|run| run.timeline == *timeline));
-        self.mixed.extend(is_mixed.then_some(own));
+        let is_needed = |timeline: Timeline| self.backups.iter().any(|backup| backup.timeline <= timeline);
+        let kept = self.mixed.iter().copied().filter(|it| differing.is_none() || *it < own && is_needed(*it));
+        let is_ahead = self.wal.iter().any(|run| run.timeline == own && run.end > position);
+        let found = differing.into_iter().flatten().copied().chain(is_ahead.then_some(own));
+        self.mixed = kept.chain(found).collect::<BTreeSet<_>>().into_iter().collect();
         self
     }
 

@@ -392,22 +392,22 @@ fn a_timeline_that_a_manual_failover_has_abandoned_is_not_foreign() {
 fn no_replay_passes_through_wal_of_another_timeline_with_the_same_id() {
     let (branches, wal) = (vec![branch(2, 1, 6, false, 20)], vec![run(1, 1, 5), run(2, 6, 9)]);
     let own = Catalog { branches, wal, ..plain() }.led_by(&history(&[(1, 6)], 2));
-    let mixed = own.clone().compared_with_primary(lsn(12, 0), Some(true));
-    assert_eq!(own.clone().compared_with_primary(lsn(8, 0), Some(false)), mixed, "the archive is ahead");
+    let mixed = own.clone().compared_with_primary(lsn(12, 0), Some(&[timeline(2)]));
+    assert_eq!(own.clone().compared_with_primary(lsn(8, 0), Some(&[])), mixed, "the archive is ahead");
     assert_eq!(mixed.clone().compared_with_primary(lsn(12, 0), None), mixed);
-    assert_eq!(mixed.clone().compared_with_primary(lsn(12, 0), Some(false)), own);
+    assert_eq!(mixed.clone().compared_with_primary(lsn(12, 0), Some(&[])), own);
     assert_eq!(mixed.cover_all_wal(timeline(2)), Err(Uncovered::IdUsedTwice(timeline(2))));
     check(&mixed, on(1, at(5, 20)), "B on 1.");
     let finding = Foreign::describe(&mixed.foreign_histories(lsn(12, 0), time(22, 0))).unwrap();
     assert!(finding.starts_with("timeline ID 2 was used twice") && !finding.contains("cluster"), "{finding}");
 
-    let mut later = mixed.led_by(&history(&[(1, 6), (2, 10)], 3)).compared_with_primary(lsn(30, 0), Some(false));
+    let mut later = mixed.led_by(&history(&[(1, 6), (2, 10)], 3)).compared_with_primary(lsn(30, 0), Some(&[]));
     later.wal.push(run(3, 10, 25));
     assert_eq!(later.check_reach(lsn(26, 0)), Err(Uncovered::IdUsedTwice(timeline(2))));
     later.backups.push(backup("C", 3, 24));
     assert_eq!(later.check_reach(lsn(26, 0)), Ok(()));
-    later.wal.retain(|run| run.timeline == timeline(3));
-    assert_eq!(later.compared_with_primary(lsn(30, 0), Some(false)).mixed, []);
+    later.backups.retain(|backup| backup.label == "C");
+    assert_eq!(later.compared_with_primary(lsn(30, 0), Some(&[])).mixed, []);
 }
 
 #[test]

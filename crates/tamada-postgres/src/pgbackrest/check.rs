@@ -69,9 +69,9 @@ impl PgBackRest {
         }
         let position = self.primary().await?.position;
         let refused = if primary.is_archiver_failing { &primary.waiting[..] } else { &[] };
-        let has_other_wal = self.has_other_wal(&catalog, refused).await;
+        let differing = self.differing_timelines(&catalog, refused).await.ok();
         let catalog = self.history.with(|history| history.annotate(catalog));
-        let catalog = catalog.compared_with_primary(position, has_other_wal.ok());
+        let catalog = catalog.compared_with_primary(position, differing.as_deref());
         check.foreign = Foreign::describe(&catalog.foreign_histories(position, now));
         check.foreign_timelines = catalog.foreign_timelines().into_iter().collect();
         (check.abandoned_timelines, check.mixed_timelines) = (catalog.abandoned_timelines(), catalog.mixed.clone());

@@ -1,7 +1,7 @@
 //! Compares the archive with the primary's timeline IDs: each needs a history file, and none may have the WAL of another
 //! promotion.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
@@ -45,15 +45,26 @@ impl PgBackRest {
         Ok(())
     }
 
-    /// Whether the archive has other WAL under the name of a segment that is `waiting` for the archiver.
-    pub(super) async fn has_other_wal(&self, catalog: &Catalog, waiting: &[String]) -> Result<bool, PgError> {
-        let is_archived = |name: &&String| {
-            catalog.segment_size.parse_file_name(name).is_some_and(|(timeline, start)| {
-                Some(timeline) == catalog.own
-                    && catalog.wal.iter().any(|run| run.timeline == timeline && (run.start..run.end).contains(&start))
-            })
-        };
-        let Some(name) = waiting.iter().find(is_archived).cloned() else { return Ok(false) };
+    /// The timelines of which the archive has other WAL under the name of a segment that is `waiting` for the archiver.
+    /// One segment of each is compared.
+    pub(super) async fn differing_timelines(
+        &self,
+        catalog: &Catalog,
+        waiting: &[String],
+    ) -> Result<Vec<Timeline>, PgError> {
+        let archived = waiting.iter().rev().filter_map(|name| {
+            let (timeline, start) = catalog.segment_size.parse_file_name(name)?;
+            let mut runs = catalog.wal.iter().filter(|run| run.timeline == timeline);
+            runs.any(|run| (run.start..run.end).contains(&start)).then(|| (timeline, name.clone()))
+        });
+        let (first_of_each, mut differing) = (archived.collect::<BTreeMap<_, _>>(), Vec::new());
+        for (timeline, name) in first_of_each {
+            differing.extend(self.differs(catalog, name).await?.then_some(timeline));
+        }
+        Ok(differing)
+    }
+
+    async fn differs(&self, catalog: &Catalog, name: String) -> Result<bool, PgError> {
         let mut repository = self.repository()?;
         repository.config.repo = Some(catalog.repo);
         let directory = scratch_directory(&self.files, &self.markers, "compared-wal").await?;

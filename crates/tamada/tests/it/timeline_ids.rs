@@ -80,15 +80,17 @@ fn a_restore_by_hand_gets_past_a_skipped_id_that_was_never_archived() {
 }
 
 /// b is promoted by hand and archives timeline 2. The DCS knows nothing of that, so a takes the same ID.
-#[test]
-#[ignore = "make test-all"]
-fn an_id_that_is_used_twice_is_reported_and_not_restored() {
+fn id_used_twice(is_ancestor: bool) {
     let mut cluster = backed_up(true);
     [B, A].into_iter().for_each(|member| _ = cluster.stop(member));
     cluster.promote_by_hand(B);
     cluster.sql(B, "insert into t values (2)").unwrap();
     (0..3).for_each(|_| _ = pgbackrest::archive_wal(&cluster, B));
     cluster.pg_ctl(B, &["-m", "immediate", "stop"]);
+    if is_ancestor {
+        cluster.promote_by_hand(A);
+        cluster.pg_ctl(A, &["stop"]);
+    }
 
     cluster.start(A);
     wait("a takes writes", || cluster.sql(A, "insert into t values (3)").ok());
@@ -99,4 +101,16 @@ fn an_id_that_is_used_twice_is_reported_and_not_restored() {
     assert!(!doctor.contains("another cluster"), "{doctor}");
     let (verified, code) = cluster.ctl(A, &["backups", "verify"]);
     assert!(code != Some(0) && verified.contains("timeline ID 2 was used twice"), "{verified}");
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn an_id_that_is_used_twice_is_reported_and_not_restored() {
+    id_used_twice(false);
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn an_ancestors_id_that_is_used_twice_is_reported_and_not_restored() {
+    id_used_twice(true);
 }
