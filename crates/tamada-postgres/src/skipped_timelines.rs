@@ -115,6 +115,10 @@ impl Postgres {
             // The backup checks report a repository that cannot be used.
             let Err(error) = supplied.await else { return };
             tracing::debug!("cannot supply the earlier history files, will retry: {}", error.with_causes());
+            if pause < LONGEST_RETRY && pause * 2 >= LONGEST_RETRY {
+                let error = error.with_causes();
+                tracing::warn!("cannot check that the archive has every history file, will retry: {error}");
+            }
             tokio::time::sleep(pause).await;
             pause = LONGEST_RETRY.min(pause * 2);
         }

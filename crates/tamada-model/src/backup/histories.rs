@@ -165,12 +165,14 @@ impl Catalog {
     /// Updates [`Self::mixed`]. `position` is the end of the primary's WAL, read after the archive. `differing` are the
     /// timelines of which an archived segment differs from the primary's, if that is known.
     ///
-    /// The next primary has nothing to compare, so an ancestor stays mixed as long as a backup needs its WAL.
+    /// The refused segments can be dropped, and the next primary has none. So a timeline stays mixed as long as a backup
+    /// may need its WAL.
     #[must_use]
     pub fn compared_with_primary(mut self, position: Lsn, differing: Option<&[Timeline]>) -> Self {
         let Some(own) = self.own else { return self };
-        let is_needed = |timeline: Timeline| self.backups.iter().any(|backup| backup.timeline <= timeline);
-        let kept = self.mixed.iter().copied().filter(|it| differing.is_none() || *it < own && is_needed(*it));
+        let is_needed =
+            |timeline: Timeline| self.backups.iter().any(|backup| backup.timeline <= timeline && backup.timeline < own);
+        let kept = self.mixed.iter().copied().filter(|it| differing.is_none() || *it <= own && is_needed(*it));
         let is_ahead = self.wal.iter().any(|run| run.timeline == own && run.end > position);
         let found = differing.into_iter().flatten().copied().chain(is_ahead.then_some(own));
         self.mixed = kept.chain(found).collect::<BTreeSet<_>>().into_iter().collect();

@@ -395,7 +395,9 @@ fn no_replay_passes_through_wal_of_another_timeline_with_the_same_id() {
     let mixed = own.clone().compared_with_primary(lsn(12, 0), Some(&[timeline(2)]));
     assert_eq!(own.clone().compared_with_primary(lsn(8, 0), Some(&[])), mixed, "the archive is ahead");
     assert_eq!(mixed.clone().compared_with_primary(lsn(12, 0), None), mixed);
-    assert_eq!(mixed.clone().compared_with_primary(lsn(12, 0), Some(&[])), own);
+    assert_eq!(mixed.clone().compared_with_primary(lsn(12, 0), Some(&[])), mixed, "the refused WAL was dropped");
+    let new_stanza = Catalog { backups: vec![backup("C", 2, 11)], ..mixed.clone() };
+    assert_eq!(new_stanza.compared_with_primary(lsn(12, 0), Some(&[])).mixed, []);
     assert_eq!(mixed.cover_all_wal(timeline(2)), Err(Uncovered::IdUsedTwice(timeline(2))));
     check(&mixed, on(1, at(5, 20)), "B on 1.");
     let finding = Foreign::describe(&mixed.foreign_histories(lsn(12, 0), time(22, 0))).unwrap();

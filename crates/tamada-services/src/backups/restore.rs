@@ -82,10 +82,12 @@ impl Planner {
         let catalog = match owner.as_ref().and_then(ClusterRecord::lineage) {
             Some(history) if attempt.source.timeline.is_none() => Catalog { mixed, ..catalog }.following(&history),
             Some(_) | None => {
-                for timeline in mixed {
+                let (named, mixed): (Vec<_>, _) =
+                    mixed.into_iter().partition(|it| Some(*it) == attempt.source.timeline);
+                for timeline in named {
                     tracing::warn!("timeline ID {timeline} was used twice; its archived WAL is not all the cluster's");
                 }
-                catalog
+                Catalog { mixed, ..catalog }
             }
         };
         let plan = attempt.choose_backup(&catalog.assuming_present())?;
