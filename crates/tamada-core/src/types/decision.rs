@@ -360,7 +360,7 @@ pub enum Reason {
         leader: MemberName,
         timeline: Timeline,
     },
-    // This member and the leader have different timelines with the same ID, and the data may not be replaced
+    // This member and the leader have different WAL on this timeline, and the data may not be replaced
     // automatically.
     TimelineIdCollision {
         leader: MemberName,

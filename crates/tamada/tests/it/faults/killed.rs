@@ -50,6 +50,25 @@ fn each_leader_is_killed_and_killed_again_when_it_is_back() {
 }
 
 #[test]
+fn a_follower_that_is_put_back_to_a_snapshot_catches_up() {
+    let mut voters = Voters::on_loopback("reverted", 3);
+    let follower = (voters.start_all() + 1) % 3;
+    let work = Workload::start(&voters, 6);
+    let (data, snapshot) = (voters.data_dir(follower), voters.home(follower).join("snapshot"));
+    voters.kill(follower);
+    assert!(std::process::Command::new("cp").arg("-aT").args([&data, &snapshot]).status().unwrap().success());
+    voters.start(follower);
+    voters.wait_for_healthy();
+    work.wait_for_writes(MIN_WRITES);
+    voters.kill(follower);
+    std::fs::remove_dir_all(&data).unwrap();
+    std::fs::rename(snapshot, data).unwrap();
+    voters.start(follower);
+    voters.wait_for_healthy();
+    eprintln!("{}", work.check(&voters));
+}
+
+#[test]
 fn a_frozen_leader_is_replaced_and_serves_no_stale_reads() {
     let mut voters = Voters::on_loopback("frozen", 3);
     voters.start_all();
