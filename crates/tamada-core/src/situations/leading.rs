@@ -18,7 +18,7 @@ use crate::types::decision::{
 };
 use crate::types::fencing::FencingDevice;
 use crate::types::lease::HeldLease;
-use crate::types::state::{CheckpointAfterPromote, DemotionMode, Rewind, StateUpdate};
+use crate::types::state::{CheckpointAfterPromote, DemotionMode, Rewind, StateUpdate, Tenure};
 use crate::types::view::View;
 
 use super::busy::{Renewal, renew};
@@ -204,9 +204,7 @@ fn enforce(view: &View<'_>, cluster: &Arc<Cluster>, lease: HeldLease) -> Step {
     match view.role() {
         Role::Primary | Role::Promoted => promote_again(view, lease),
         Role::StandbyLeader => yield_to_better_member(view, cluster).unwrap_or_else(|| promote(view, cluster, lease)),
-        Role::Replica | Role::Demoted | Role::Uninitialized => {
-            with_inherited_lock(view, cluster).unwrap_or_else(|| promote(view, cluster, lease))
-        }
+        Role::Replica | Role::Demoted | Role::Uninitialized => promote(view, cluster, lease),
     }
 }
 
@@ -214,7 +212,7 @@ fn enforce(view: &View<'_>, cluster: &Arc<Cluster>, lease: HeldLease) -> Step {
 /// before the lock expired. So this member yields to one with more WAL. If it lacks WAL that was published, it must pass
 /// all checks of a leader race.
 fn with_inherited_lock(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
-    if view.state.race.won || is_named(view, cluster) {
+    if view.state.race.won || view.state.leader.tenure != Tenure::Unknown || is_named(view, cluster) {
         return None;
     }
     if view.wal_position()? >= cluster.status.optime {
@@ -265,7 +263,8 @@ fn promote(view: &View<'_>, cluster: &Cluster, lease: HeldLease) -> Step {
     if failsafe::is_unelected(view, cluster) && !view.settings.pause {
         return Decision::new(Verdict::Release(None), Reason::LockWithoutElection).into();
     }
-    if let Some(step) = without_all_commits(view, cluster).or_else(|| after_lapsed_lease(view, cluster)) {
+    let objection = without_all_commits(view, cluster).or_else(|| after_lapsed_lease(view, cluster));
+    if let Some(step) = objection.or_else(|| with_inherited_lock(view, cluster)) {
         return step;
     }
     // The waits above disarm the watchdog, and each change of its state starts a cycle.
