@@ -8,11 +8,13 @@ use std::path::Path;
 use std::time::Duration;
 use std::{fs, io};
 
-use tamada_model::{Cluster, Lineage, ManagedRepository, MemberName, PostgresConfig, Timeline};
+use tamada_model::{Cluster, Lineage, ManagedRepository, MemberName, PostgresConfig, SegmentSize, Timeline};
+use tamada_net::clock::Deadline;
 
 use crate::configure::files;
 use crate::inspect::history;
-use crate::{PgError, Postgres};
+use crate::job::stale_histories::POSITION_TIMEOUT;
+use crate::{PgError, Postgres, wal};
 
 const FIRST_RETRY: Duration = Duration::from_millis(100);
 const LONGEST_RETRY: Duration = Duration::from_secs(30);
@@ -57,7 +59,13 @@ impl Postgres {
     pub(crate) async fn skip_taken_timelines(&self) -> Result<(), PgError> {
         let (taken, foreign) = self.0.cluster_history.with(|known| (known.taken, known.foreign.clone()));
         let Some(newest) = self.newest_history().await else { return Ok(()) };
-        let own = if taken.last() > Some(newest) { self.last_id_to_skip(taken).await } else { None };
+        let is_second = taken.last() > Some(newest);
+        if (is_second || foreign.contains(&newest.next()))
+            && let Err(error) = self.withhold_partial_segment().await
+        {
+            tracing::warn!("{}", error.with_causes());
+        }
+        let own = if is_second { self.last_id_to_skip(taken).await } else { None };
         if own <= Some(newest) && !foreign.contains(&newest.next()) {
             return Ok(());
         }
@@ -74,6 +82,29 @@ impl Postgres {
                     .map_err(PgError::file("writing a history file in", &config.data_dir))?;
             }
             Ok(())
+        })
+        .await
+    }
+
+    /// A promotion archives its parent's last segment as `.partial`. If an earlier one has left that timeline in the same
+    /// segment, the archive refuses the second file, and with it all later WAL. No recovery reads such a file, and
+    /// PostgreSQL makes none of a segment that counts as archived.
+    async fn withhold_partial_segment(&self) -> Result<(), PgError> {
+        let deadline = Deadline::after(POSITION_TIMEOUT);
+        let end = deadline.limit(self.end_of_data(deadline)).await.flatten();
+        let Some((end, size)) = end.zip(self.segment_size().and_then(SegmentSize::new)) else { return Ok(()) };
+        self.files_quick(move |config| {
+            let status = config.data_dir.join("pg_wal/archive_status");
+            let mark = || {
+                // Replay may still advance.
+                let later = wal::segments(&config.data_dir)?.split_off(&size.file_name(end.timeline, end.lsn));
+                later
+                    .iter()
+                    .filter(|name| wal::timeline_of(name) == Some(end.timeline))
+                    .filter(|name| !status.join(format!("{name}.ready")).exists())
+                    .try_for_each(|name| fs::write(status.join(format!("{name}.done")), ""))
+            };
+            mark().map_err(PgError::file("marking the last segment as archived in", &status))
         })
         .await
     }

@@ -24,7 +24,7 @@ use super::rewind::CONTROL_TIMEOUT;
 const ASIDE: &str = ".history.aside";
 
 /// How long a promotion waits to learn the local position.
-const POSITION_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const POSITION_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Postgres {
     /// For a running standby, which then fetches the leader's history file within seconds.

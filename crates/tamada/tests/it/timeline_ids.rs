@@ -49,6 +49,8 @@ fn two_losses(b_archives: bool) {
     cluster.kill_host(B);
     cluster.start(A);
     wait("a takes writes", || cluster.sql(A, "insert into t values (3)").ok());
+    let partial = "select count(*) from pg_ls_waldir() where name like '%.partial'";
+    assert_eq!(cluster.sql(A, partial).unwrap(), "0", "the archive may have b's file of that name, and refuse a's");
     assert!(pgbackrest::archive_wal(&cluster, A).starts_with("00000003"));
 
     let archive = fs::read_dir(pgbackrest::repository(&cluster).join("archive").join(pgbackrest::STANZA)).unwrap();
