@@ -57,7 +57,8 @@ pub fn kept_slots(config: &Document) -> Vec<(String, PermanentSlot)> {
 
 /// Why no member may take a virtual IP.
 pub fn vip_withheld(config: &Document) -> Option<String> {
-    crate::path::text(config, key!("vip_withheld"))
+    // An operator who sets it to `false` means to remove it.
+    crate::path::text(config, key!("vip_withheld")).filter(|why| !why.eq_ignore_ascii_case("false"))
 }
 
 /// `None` if the addresses are withheld already.

@@ -75,5 +75,7 @@ fn a_known_successor_is_enough_although_no_host_answers() {
         (0..2).for_each(|member| start(&mut cluster, member));
         wait("why has the cause", || cluster.ctl(0, &["why"]).0.find("a cluster from its backups has replaced it"));
         owners.wait_for(V4, None);
+        assert_eq!(cluster.ctl(0, &["edit-config", "--force", "-s", "vip_withheld=false"]).1, Some(0));
+        owners.wait_for(V4, Some(cluster.wait_for_cluster(1)));
     });
 }
