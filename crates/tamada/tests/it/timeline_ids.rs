@@ -17,7 +17,7 @@ fn rows(cluster: &TestCluster, member: usize) -> Option<String> {
     cluster.sql(member, "select array_agg(n order by n) from t").ok()
 }
 
-/// a leads on timeline 1 and has a backup. Both members have row 1.
+/// a is the leader on timeline 1 and has a backup. Both members have row 1.
 fn backed_up(b_archives: bool) -> TestCluster {
     let mut cluster = TestCluster::with_short_ttl(DcsKind::Etcd, 3);
     pgbackrest::configure(&mut cluster);
