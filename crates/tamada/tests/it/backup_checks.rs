@@ -4,6 +4,7 @@ use std::fs;
 use std::os::unix::fs::FileExt as _;
 
 use serde_json::{Value, json};
+use tamada_wire::backup_tasks::{BackupTasks, Task};
 
 use crate::cluster::{TestCluster, server_program, wait};
 use crate::dcs::DcsKind;
@@ -48,6 +49,15 @@ fn wait_for_events(cluster: &TestCluster, kind: &str, count: usize) -> Vec<Strin
         let events = list["events"].as_array()?.iter().filter(|event| event["kind"] == kind);
         Some(events.map(|event| event["text"].to_string()).collect::<Vec<_>>()).filter(|texts| texts.len() == count)
     })
+}
+
+/// A backup or an expiry that is still under way would change the damage that comes next.
+fn wait_until_no_task_is_due(cluster: &TestCluster) {
+    wait("no backup task is due", || {
+        let key = cluster.etcdctl(&["get", "--print-value-only", "/service/test/backups"]);
+        let tasks: BackupTasks = serde_json::from_str(&key).ok()?;
+        Task::ALL.into_iter().all(|task| !tasks[task].is_requested()).then_some(())
+    });
 }
 
 /// Takes a good backup, and then a damaged one. Returns the words that name its file.
@@ -118,6 +128,7 @@ fn whatever_keeps_the_newest_commit_from_being_restored_is_reported_and_cured() 
         assert!(text.contains(why), "{text}");
         repair();
         wait_for_events(cluster, "restorable", losses);
+        wait_until_no_task_is_due(cluster);
     };
     let backups = |cluster: &TestCluster| cluster.log(0).matches("starting the incremental backup").count();
 
