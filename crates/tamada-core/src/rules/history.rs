@@ -62,9 +62,10 @@ pub fn rewritten(
     // After a second promotion under the same lock, the loss is already recorded.
     let loss = loss.filter(|loss| !entries.iter().any(|entry| entry.loss.as_ref() == Some(loss)));
     if let Some(last) = entries.last_mut() {
+        // Another member may have been promoted at the same position, to a timeline that this promotion abandons.
+        let is_anothers = last.new_leader.replace(me.clone()).is_some_and(|other| other != *me);
         last.at = Some(file.modified.clone());
-        last.new_leader = Some(me.clone());
-        last.loss = last.loss.take().or(loss);
+        last.loss = if is_anothers { loss.or(last.loss.take()) } else { last.loss.take().or(loss) };
     }
     latest(entries, keep)
 }
@@ -186,6 +187,20 @@ mod tests {
             reason_after("a", 2).as_deref(),
             Some("promoted; lost 2 transactions, 2 bytes of WAL from 0/7 to 0/9")
         );
+    }
+
+    #[test]
+    fn a_second_promotion_at_the_same_position_records_its_own_loss() {
+        let from = Lsn::new(7);
+        let file =
+            HistoryFile { timeline: Timeline::FIRST, lines: vec![(1, from, String::new())], modified: "".into() };
+        let mut cluster = Cluster::default();
+        for (former, me) in [("a", "b"), ("b", "a")] {
+            let loss = PotentialLoss { leader: Some(former.into()), from, last_reported: Lsn::new(9) };
+            let value = rewritten(&cluster, &file, &me.into(), 0, Some(&loss));
+            assert_eq!(value[0].loss, Some(Loss::Potential(loss)));
+            cluster.history = Some(Versioned { value, version: KeyVersion::new("1") });
+        }
     }
 
     #[test]

@@ -68,7 +68,7 @@ struct Handover {
     /// The lock was seen free, and everything since. That covers the election, whatever was missed before.
     is_election_watched: bool,
     /// The last entry of `/history` before.
-    history: Option<Place>,
+    history: Option<HistoryEntry>,
     down_since: Option<Now>,
     /// When the leader last certainly ran.
     last_sign: Option<Mono>,
@@ -189,14 +189,15 @@ impl Tracker {
         }
         if let Some(leader) = serving {
             self.leader = Some(leader.clone());
-            let (history, request) = (last_promotion(cluster).map(place), request(input, cluster, leader));
+            let (history, request) = (last_promotion(cluster).cloned(), request(input, cluster, leader));
             self.handover = Handover { is_watched: true, history, request, is_switchback, ..self.handover.next() };
         }
     }
 
     /// A member that has come and gone as the leader, as only `/history` shows.
     fn missed_leader<'c>(&self, input: &Input<'_>, cluster: &'c Cluster) -> Option<&'c MemberName> {
-        let entry = last_promotion(cluster).filter(|entry| Some(place(entry)) > self.handover.history)?;
+        let before = self.handover.history.as_ref().map(place);
+        let entry = last_promotion(cluster).filter(|entry| Some(place(entry)) > before)?;
         let (known, name) = (self.leader.as_ref()?, entry.new_leader.as_ref()?);
         let at = tamada_wire::time::instant(entry.at.as_deref()?)?;
         // The known leader may have failed before it wrote its own entry.
@@ -217,7 +218,7 @@ impl Tracker {
             let began = handover.down_since.unwrap_or(input.now).wall;
             self.unrecorded.push(Unrecorded { from, began, ended: input.now.mono, event });
         }
-        self.handover = Handover { history: entry.map(place).or(handover.history), ..handover.next() };
+        self.handover = Handover { history: entry.or(handover.history.as_ref()).cloned(), ..handover.next() };
         self.switchback = Switchback::Unknown.next(cluster);
     }
 }
@@ -247,9 +248,11 @@ impl Handover {
         (self.is_watched, self.is_election_watched) = (false, false);
     }
 
+    /// A member that has missed a timeline is promoted at the place where that one began.
     fn entry<'c>(&self, cluster: &'c Cluster, to: &MemberName) -> Option<&'c HistoryEntry> {
-        last_promotion(cluster)
-            .filter(|entry| entry.new_leader.as_ref() == Some(to) && self.history != Some(place(entry)))
+        let own_place = |entry: &HistoryEntry| (entry.new_leader.as_ref() == Some(to)).then(|| place(entry));
+        let before = self.history.as_ref().and_then(own_place);
+        last_promotion(cluster).filter(|entry| own_place(entry).is_some_and(|place| Some(place) != before))
     }
 
     fn own_shutdown(&self) -> Option<Place> {
@@ -426,7 +429,8 @@ pub fn actual_loss(input: &Input<'_>, cluster: &Cluster) -> Option<Event> {
             return None;
         }
         let place = (change.timeline?, Lsn::parse(change.lsn.as_ref()?)?);
-        let loss = history.iter().rfind(|entry| (entry.timeline, entry.lsn) == place)?.loss.as_ref();
+        let entry = history.iter().rfind(|entry| (entry.timeline, entry.lsn) == place);
+        let loss = entry.filter(|it| it.new_leader.as_ref().is_none_or(|to| to.as_str() == change.to))?.loss.as_ref();
         // `/history` records that nothing was lost only where it had a potential loss.
         let discarded = cluster.member(&change.from.as_str().into()).and_then(|key| key.discarded);
         let is_empty =

@@ -181,6 +181,18 @@ fn a_leader_that_fails_before_its_entry_in_the_history_makes_two_events() {
 }
 
 #[test]
+fn a_loss_belongs_to_the_second_promotion_at_the_same_position() {
+    let mut b = Watcher::new();
+    assert_eq!(b.sees(1, promoted("a b", "r")), "failover");
+    let back = |reason: &str| cluster("a", "a b", &[("history", json!([[1, 7, reason, "2030-01-01T00:09:00Z", "a"]]))]);
+    assert_eq!(b.sees(1, back("r; may have lost what b wrote after 0/7, 2 bytes or more")), "failover");
+    assert!(b.last_text().ends_with("what b wrote after 0/7, 2 bytes or more"), "{}", b.last_text());
+    let rewound = back("r; lost 3 transactions, 2 bytes of WAL from 0/7 to 0/9");
+    assert_eq!(b.sees(100, rewound.clone()) + &b.sees(100, rewound), "failover-loss");
+    assert!(b.last_text().starts_with("the failover from b to a lost 3"), "{}", b.last_text());
+}
+
+#[test]
 fn a_leader_that_came_and_went_while_the_agent_was_down_is_recorded() {
     let mut b = Watcher { detector: Detector::new(Some("b".into())), ..Watcher::new() };
     let history = ("history", json!([[1, 5, "r", "1970-01-01T00:00:01+00:00", "a"]]));
