@@ -133,6 +133,8 @@ pub fn configured(tokens: &mut Tokens<'_>, me: &mut Me) {
             me.may_bootstrap = false;
         } else if tokens.eat("a method without leader") {
             me.has_leaderless_method = true;
+        } else if tokens.eat("backups") {
+            me.has_backups = true;
         } else {
             tokens.unexpected();
         }

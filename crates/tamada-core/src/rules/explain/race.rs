@@ -2,8 +2,7 @@
 
 use tamada_model::{Code, Live, LocalWal, Lsn, MemberName, PeerResponse, Role, Timeline, WalBytes};
 
-use crate::rules::race::Election;
-use crate::rules::race::running_lease;
+use crate::rules::race::{Election, own_effective_position, running_lease};
 use crate::types::decision::{Ineligible, Reason};
 use crate::types::fencing::FencingDevice;
 use crate::types::state::CaughtUp;
@@ -192,7 +191,7 @@ fn hint(reason: &Ineligible, view: &View<'_>) -> Option<String> {
         format!(
             "if no other member takes over, {}, or accept the loss of {loss} with a manual failover: {failover}{}",
             start(),
-            better_candidate(view).map(|name| format!(". A failover to {name} loses less")).unwrap_or_default()
+            smaller_loss(view).unwrap_or_default()
         )
     };
     Some(match reason {
@@ -290,6 +289,19 @@ fn without_loss(view: &View<'_>) -> String {
         (None, Some((empty, _))) => check(empty),
         (None, None) => "start the former leader".into(),
     }
+}
+
+/// A promotion does not read the repository, which may have much that a member has missed while it was down.
+fn smaller_loss(view: &View<'_>) -> Option<String> {
+    if let Some(name) = better_candidate(view) {
+        return Some(format!(". A failover to {name} loses less"));
+    }
+    let (cluster, scope, me) = (view.cluster().filter(|_| view.me.has_backups)?, &view.me.scope, &view.me.name);
+    let mine = own_effective_position(view, cluster).filter(|mine| *mine < cluster.status.optime)?;
+    Some(format!(
+        ". First run `tamadactl backups {scope}`: if its last \"To LSN\" is above {mine}, a recovery loses less: \
+         tamadactl pitr {scope} --member {me} --target-lsn LSN"
+    ))
 }
 
 /// The replica on this member's timeline that has the most WAL according to its key, if that is more than this member's.
