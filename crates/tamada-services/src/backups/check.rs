@@ -221,7 +221,9 @@ impl State {
                 expiry_held: if awaits_first {
                     before.expiry_held
                 } else {
-                    join(|it| it.expiry_held.as_deref(), before.expiry_held)
+                    // Nothing expires either when the last good backup is gone.
+                    let lasting = before.expiry_held.clone().filter(|_| !self.is_restorable());
+                    join(|it| it.expiry_held.as_deref(), before.expiry_held).or(lasting)
                 },
                 short_of_space: join(|it| it.short_of_space.as_deref(), before.short_of_space),
             });
@@ -272,6 +274,15 @@ mod tests {
         for (request, is_reported) in [(Some(Request::new(Reason::NewHistory, Wall::default())), false), (None, true)] {
             tasks[Task::Full].request = request;
             assert_eq!(round(&mut state, &mut tasks, held.clone(), 0).expiry_held.is_some(), is_reported);
+        }
+    }
+
+    #[test]
+    fn a_held_expiry_ends_only_with_a_backup_that_can_be_restored() {
+        let (mut state, mut tasks) = (State::default(), BackupTasks::default());
+        let held = RepositoryCheck { expiry_held: Some("damaged".into()), ..RepositoryCheck::default() };
+        for (found, is_held) in [(gap(), false), (held, true), (gap(), true), (RepositoryCheck::default(), false)] {
+            assert_eq!(round(&mut state, &mut tasks, found, 0).expiry_held.is_some(), is_held);
         }
     }
 
