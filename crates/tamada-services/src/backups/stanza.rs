@@ -184,10 +184,8 @@ impl Keeper {
             if let Err(error) = checked {
                 // The backup tasks and `doctor` report a repository that cannot be used.
                 tracing::debug!("cannot check who owns the stanza: {}", error.with_causes());
-                if duty.failures == QUICK_ATTEMPTS
-                    && self.postgres.pgbackrest().is_stanza_unchecked().await.is_ok_and(|it| it)
-                {
-                    tracing::warn!("archiving waits until the stanza's owner is known: {}", error.with_causes());
+                if duty.failures >= QUICK_ATTEMPTS {
+                    self.report_unknown_owner(&duty.subject.0, &error, layers).await;
                 }
             }
             let is_asking = self.known.as_ref().is_none_or(|own| own.term == 0 && own.rival.is_none());
@@ -196,6 +194,17 @@ impl Keeper {
             duty.inputs = Some((layers.clone(), history, self.known.clone()));
         }
         self.duty = Some(duty);
+    }
+
+    /// The next check that succeeds ends the report.
+    async fn report_unknown_owner(&mut self, repository: &str, error: &PgError, layers: &Layers) {
+        let Some(own) = self.own(repository).filter(|own| own.record_error.is_none()).cloned() else { return };
+        if self.postgres.pgbackrest().is_stanza_unchecked().await.is_ok_and(|it| it) {
+            let why = format!("archiving waits until the stanza's owner is known: {}", error.with_causes());
+            if self.store(Ownership { record_error: Some(one_line(&why)), ..own }, layers).await.is_ok() {
+                tracing::warn!("{why}");
+            }
+        }
     }
 
     fn own(&self, repository: &str) -> Option<&Ownership> {
