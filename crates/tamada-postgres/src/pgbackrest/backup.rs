@@ -57,7 +57,16 @@ impl PgBackRest {
         let mut backup = command(&self.tool_for_backup().await?, "backup");
         backup.env("PGOPTIONS", session_settings::options(self.connector.major(), 0));
         backup.arg(format!("--type={kind}")).args(["--no-expire-auto", "--start-fast", "--log-level-console=detail"]);
-        run_in_background("taking a backup", backup, &cancel.watched_by(primary, Wait::Backup), percent).await
+        let cancel = cancel.watched_by(primary, Wait::Backup);
+        run_in_background("taking a backup", backup, &cancel, percent).await.map_err(|error| match error {
+            // A full backup reads only the manifests of directories that pgBackRest no longer lists as backups.
+            PgError::Exited { detail, .. } if kind == "full" && detail.contains("unable to load backup manifest") => {
+                PgError::Misconfigured(format!(
+                    "remove the directory of this broken backup from the repository: {detail}"
+                ))
+            }
+            error => error,
+        })
     }
 
     /// `full` if a backup of this kind would depend on one that is not in the cluster's history, or is broken.
