@@ -2,7 +2,7 @@
 //! leader.
 
 mod crashed_primary;
-mod repository;
+pub(crate) mod repository;
 mod wal_bytes;
 
 use std::cmp::Ordering;
@@ -16,6 +16,7 @@ use tamada_net::clock::Deadline;
 use tamada_pg_client::Client;
 
 use crate::connect::StatementTimeout;
+use crate::inspect::data_dir::has_backup_label;
 use crate::inspect::{control, history, monitor, replication_commands, timeline_fingerprint, waldump};
 use crate::job::stale_histories;
 use crate::{PgError, Postgres};
@@ -221,7 +222,7 @@ impl Postgres {
                 // Until rewound data is consistent, the minimum recovery point may lie in WAL that has not arrived, and
                 // the local file holds other data there. So only the checkpoint counts as written. While `backup_label`
                 // exists, not even that does: pg_rewind copies `pg_control` after the WAL.
-                let rewound = self.files_quick(|config| Ok(config.data_dir.join("backup_label").exists())).await?;
+                let rewound = self.files_quick(|config| Ok(has_backup_label(&config.data_dir))).await?;
                 let lsn = control.min_recovery_end;
                 let written = match control::value(&control, "Backup start location") {
                     _ if rewound => Lsn::ZERO,

@@ -10,10 +10,11 @@ use std::path::Path;
 use std::time::Duration;
 use std::{fs, io};
 
-use tamada_model::{CommonTimeline, ControlState, PostgresConfig, Probe, Role, SegmentSize, Timeline};
+use tamada_model::{PostgresConfig, Probe, Role, SegmentSize, Timeline};
 use tamada_net::file::Replacement;
 use tamada_process::{child, table};
 
+use crate::divergence::repository::Continuity;
 use crate::inspect::history;
 use crate::{PgError, Postgres, pgbackrest};
 
@@ -22,8 +23,6 @@ use crate::{PgError, Postgres, pgbackrest};
 const FLAG: &str = "pg_wal/tamada.wal-missing";
 /// How long a change of the flag waits for an earlier one.
 const TURN_TIMEOUT: Duration = Duration::from_secs(2);
-/// The default `wal_retrieve_retry_interval`.
-const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 /// A postmaster's pid and its `primary_conninfo`.
 type Follower = (i32, String);
@@ -34,23 +33,6 @@ pub(crate) struct MissingWal {
     refused: Option<Follower>,
     /// Whether the flag exists, and under which postmaster that was established.
     flag: Option<(i32, bool)>,
-    local_wal: LocalWal,
-    /// The data was a primary's when this agent started it as a standby.
-    is_own: bool,
-}
-
-/// Whether the repository's WAL continues the local WAL.
-#[derive(Clone, Copy, PartialEq, Eq, Default)]
-enum LocalWal {
-    /// It may be this member's own, written as a primary.
-    #[default]
-    Unchecked,
-    BeingCompared,
-    /// The comparison has failed, and is repeated.
-    Unanswered,
-    /// It came from an upstream, or the repository shows no difference.
-    Trusted,
-    Differs(Timeline),
 }
 
 /// A standby cluster gets no command: its own repository may hold the timelines of an earlier promotion, which are not
@@ -92,76 +74,15 @@ impl Postgres {
         let refused = self.postmaster().map(|postmaster| (postmaster.pid, primary_conninfo.to_owned()));
         self.0.data.with(|data| data.missing_wal.refused = refused);
         self.start_comparison();
-        self.0.data.with(|data| data.missing_wal.local_wal == LocalWal::BeingCompared)
+        self.0.data.with(|data| data.local_wal.continuity == Continuity::BeingCompared)
             || self.update_flag().await == Some(true)
     }
 
-    /// Call this before stopped data is started as a standby. A copy has its source's WAL, whatever `pg_control` says.
-    pub(crate) async fn note_own_wal(&self) -> Result<(), PgError> {
-        let is_copy = self.files(|config| Ok(config.data_dir.join("backup_label").exists())).await?;
-        self.0.data.with(|data| {
-            let state = data.control.as_ref().map(|control| control.state);
-            let was_primary = state.is_some_and(|state| state == ControlState::ShutDown || state.is_dirty_primary());
-            data.missing_wal.is_own = !is_copy && (was_primary || data.missing_wal.is_own);
-        });
-        Ok(())
+    pub(crate) fn needs_repository(&self) -> bool {
+        self.0.data.with(|data| data.missing_wal.refused.is_some())
     }
 
-    pub(crate) fn ends_with_own_wal(&self) -> bool {
-        self.0.data.with(|data| data.missing_wal.is_own && data.missing_wal.local_wal != LocalWal::Trusted)
-    }
-
-    /// The timeline on which the local WAL was found to differ from the repository's.
-    pub(crate) fn differs_from_repository(&self) -> Option<Timeline> {
-        match self.0.data.with(|data| data.missing_wal.local_wal) {
-            LocalWal::Differs(timeline) => Some(timeline),
-            LocalWal::Unchecked | LocalWal::BeingCompared | LocalWal::Unanswered | LocalWal::Trusted => None,
-        }
-    }
-
-    fn start_comparison(&self) {
-        if let Some(command) = repository_command(&self.config()).filter(|_| self.has_implied_command())
-            && self.change_local_wal(LocalWal::Unchecked, LocalWal::BeingCompared)
-        {
-            let postgres = self.clone();
-            // Ends with the comparison, or when the repository is no longer needed.
-            tokio::spawn(async move { postgres.compare_until_answered(&command).await });
-        }
-    }
-
-    async fn compare_until_answered(&self, command: &str) {
-        let (mut state, mut found) = (LocalWal::BeingCompared, LocalWal::Unchecked);
-        while found == LocalWal::Unchecked && self.0.data.with(|data| data.missing_wal.refused.is_some()) {
-            match self.compare_with_repository(command).await {
-                Ok(CommonTimeline::Other(timeline)) => found = LocalWal::Differs(timeline),
-                Ok(CommonTimeline::Same | CommonTimeline::Unknown) => found = LocalWal::Trusted,
-                Err(error) => {
-                    state = LocalWal::Unanswered;
-                    if self.change_local_wal(LocalWal::BeingCompared, state) {
-                        let error = error.with_causes();
-                        tracing::warn!("cannot compare the local WAL with the backup repository, will retry: {error}");
-                    }
-                    tokio::time::sleep(RETRY_PAUSE).await;
-                }
-            }
-        }
-        self.change_local_wal(state, found);
-        self.update_flag().await;
-    }
-
-    /// Returns whether the state was `from`.
-    fn change_local_wal(&self, from: LocalWal, to: LocalWal) -> bool {
-        self.0.data.with(|data| {
-            let state = &mut data.missing_wal.local_wal;
-            let matches = *state == from;
-            if matches {
-                *state = to;
-            }
-            matches
-        })
-    }
-
-    fn has_implied_command(&self) -> bool {
+    pub(crate) fn has_implied_command(&self) -> bool {
         self.0.conf.with(|conf| conf.recovery.get("restore_command").is_some_and(|command| is_implied(command)))
     }
 
@@ -177,12 +98,14 @@ impl Postgres {
         // A receiver has a timeline only after the first message from the upstream.
         if receiver.is_some_and(|receiver| receiver.timeline.is_some()) && !self.is_stuck() {
             self.0.has_unproven_clone.set(false);
-            self.0.data.with(|data| (data.missing_wal.refused, data.missing_wal.local_wal) = (None, LocalWal::Trusted));
+            self.0
+                .data
+                .with(|data| (data.missing_wal.refused, data.local_wal.continuity) = (None, Continuity::Trusted));
         }
         if self.role().is_primary() {
-            self.0.data.with(|data| data.missing_wal.local_wal = LocalWal::Unchecked);
+            self.0.data.with(|data| data.local_wal.continuity = Continuity::Unchecked);
         }
-        if self.0.data.with(|data| data.missing_wal.refused.is_some()) {
+        if self.needs_repository() {
             self.start_comparison();
         }
         if self.flag_change().is_some() {
@@ -198,17 +121,16 @@ impl Postgres {
         let upstream = self.0.conf.with(|conf| conf.recovery.get("primary_conninfo").cloned());
         let follower = upstream.filter(|_| self.role() == Role::Replica).map(|upstream| (pid, upstream));
         self.0.data.with(|data| {
-            let missing = &mut data.missing_wal;
+            let (missing, is_trusted) = (&mut data.missing_wal, data.local_wal.continuity == Continuity::Trusted);
             missing.refused.take_if(|refused| Some(&*refused) != follower.as_ref());
             let was_set = missing.flag.is_some_and(|(_, is_set)| is_set);
-            let wanted =
-                Some((pid, has_command && missing.refused.is_some() && missing.local_wal == LocalWal::Trusted));
+            let wanted = Some((pid, has_command && missing.refused.is_some() && is_trusted));
             wanted.filter(|_| (has_command || was_set) && wanted != missing.flag)
         })
     }
 
     /// Returns the new state, if it has changed. The next probe repeats a change that fails.
-    async fn update_flag(&self) -> Option<bool> {
+    pub(crate) async fn update_flag(&self) -> Option<bool> {
         let turn = tokio::time::timeout(TURN_TIMEOUT, self.0.changing_wal_flag.clone().lock_owned()).await.ok()?;
         let (postmaster, is_set) = self.flag_change()?;
         let postgres = self.clone();

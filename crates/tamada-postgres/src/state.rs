@@ -28,6 +28,7 @@ use crate::configure::parameters::Parameters;
 use crate::configure::pending::Pending;
 use crate::configure::reload::{CONF, ReloadState};
 use crate::configure::upstream::RecoveryCache;
+use crate::divergence::repository::WalProvenance;
 use crate::inspect::catch_up::StandstillWatch;
 use crate::inspect::control;
 use crate::inspect::local_wal::ReplayProgress;
@@ -85,6 +86,8 @@ pub(crate) struct DataState {
     pub standstill: StandstillWatch,
     /// If stale, a failover waits for the backup repository.
     pub missing_wal: MissingWal,
+    /// If stale, the repository's WAL is replayed over another history.
+    pub local_wal: WalProvenance,
     /// The timeline that the standby targeted when this agent last started it.
     pub newest_history_at_start: Option<Timeline>,
     pub crashes: crate::stall::Crashes,

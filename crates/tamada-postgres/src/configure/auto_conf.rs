@@ -8,6 +8,7 @@ use tamada_model::PostgresConfig;
 use super::parameters::Parameters;
 use super::{files, recovery};
 use crate::PgError;
+use crate::inspect::data_dir::has_backup_label;
 use crate::markers::{Marker, Markers};
 
 fn path(config: &PostgresConfig) -> PathBuf {
@@ -45,7 +46,7 @@ pub(crate) fn append(config: &PostgresConfig, settings: &[(&str, &str)]) -> Resu
 /// The agent removes recovery settings from `postgresql.auto.conf`, so this saves the command before the first start.
 /// It is saved outside the data directory, because it may name paths of this host and must not reach a clone.
 pub(crate) fn keep_restore_command(config: &PostgresConfig, markers: &Markers) -> Result<Option<String>, PgError> {
-    if config.data_dir.join("backup_label").exists() {
+    if has_backup_label(&config.data_dir) {
         let settings = recovery_settings(config);
         if let Some((name, value)) = recovery::target(&settings) {
             tracing::warn!(

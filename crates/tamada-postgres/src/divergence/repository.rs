@@ -1,36 +1,182 @@
 //! Compares the last bytes of the local WAL with the backup repository, for a member whose leader has removed that WAL.
+//!
+//! A replay from the repository and pg_rewind both trust the local WAL, so each waits for the comparison.
 
 use std::fs;
 use std::time::Duration;
 
-use tamada_model::{CommonTimeline, Lineage, PostgresConfig, SegmentSize};
+use tamada_model::{CommonTimeline, ControlState, Lineage, Lsn, PostgresConfig, SegmentSize, Timeline, Upstream};
 use tamada_net::clock::Deadline;
 use tamada_process::child;
 
-use super::impossible;
+use super::{impossible, wal_bytes};
+use crate::inspect::data_dir::has_backup_label;
 use crate::inspect::wal_sample::{self, SegmentPosition};
+use crate::markers::Marker;
+use crate::missing_wal::repository_command;
 use crate::{PgError, Postgres, wal};
 
 /// Relative to the data directory.
 const FETCHED: &str = "pg_wal/tamada.compared";
 const TIMEOUT: Duration = Duration::from_secs(300);
+/// The default `wal_retrieve_retry_interval`.
+const RETRY_PAUSE: Duration = Duration::from_secs(5);
+/// The exit code of `archive-get` for a segment that the repository lacks.
+const NOT_ARCHIVED: &str = "1";
+
+#[derive(Default)]
+pub(crate) struct WalProvenance {
+    /// The data was a primary's when this agent started it as a standby.
+    is_own: bool,
+    pub continuity: Continuity,
+}
+
+/// Whether the repository's WAL continues the local WAL.
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) enum Continuity {
+    /// It may be this member's own, written as a primary.
+    #[default]
+    Unchecked,
+    BeingCompared,
+    /// The comparison has failed, and is repeated.
+    Unanswered,
+    /// It came from an upstream, or the repository shows no difference.
+    Trusted,
+    Differs(Timeline),
+}
 
 impl Postgres {
-    /// Compares the segment that recovery would fetch next with `restore_command`, and that would replace the local one.
-    /// `Unknown` if this member has no WAL in it, or is a copy that is not consistent yet.
-    pub(crate) async fn compare_with_repository(&self, restore_command: &str) -> Result<CommonTimeline, PgError> {
+    /// Call this before stopped data is started as a standby.
+    pub(crate) async fn note_own_wal(&self) -> Result<(), PgError> {
+        let is_copy = self.files(|config| Ok(has_backup_label(&config.data_dir))).await?;
+        self.0.data.with(|data| {
+            let state = data.control.as_ref().map(|control| control.state);
+            let was_primary = state.is_some_and(|state| state == ControlState::ShutDown || state.is_dirty_primary());
+            data.local_wal.is_own = !is_copy && (was_primary || data.local_wal.is_own);
+        });
+        Ok(())
+    }
+
+    pub(super) fn ends_with_own_wal(&self) -> bool {
+        self.0.data.with(|data| data.local_wal.is_own && data.local_wal.continuity != Continuity::Trusted)
+    }
+
+    /// The timeline on which the local WAL was found to differ from the repository's.
+    pub(super) fn differs_from_repository(&self) -> Option<Timeline> {
+        match self.0.data.with(|data| data.local_wal.continuity) {
+            Continuity::Differs(timeline) => Some(timeline),
+            Continuity::Unchecked | Continuity::BeingCompared | Continuity::Unanswered | Continuity::Trusted => None,
+        }
+    }
+
+    /// For a standby that needs the repository's WAL.
+    pub(crate) fn start_comparison(&self) {
+        if let Some(command) = repository_command(&self.config()).filter(|_| self.has_implied_command())
+            && self.change_continuity(Continuity::Unchecked, Continuity::BeingCompared)
+        {
+            let postgres = self.clone();
+            // Ends with the comparison, or when the repository is no longer needed.
+            tokio::spawn(async move { postgres.compare_until_answered(&command).await });
+        }
+    }
+
+    async fn compare_until_answered(&self, command: &str) {
+        let (mut state, mut found) = (Continuity::BeingCompared, Continuity::Unchecked);
+        while found == Continuity::Unchecked && self.needs_repository() {
+            match self.compare_end_of_wal(command).await {
+                Ok(CommonTimeline::Other(timeline)) => found = Continuity::Differs(timeline),
+                Ok(CommonTimeline::Same | CommonTimeline::Unknown) => found = Continuity::Trusted,
+                Err(error) => {
+                    state = Continuity::Unanswered;
+                    if self.change_continuity(Continuity::BeingCompared, state) {
+                        let error = error.with_causes();
+                        tracing::warn!("cannot compare the local WAL with the backup repository, will retry: {error}");
+                    }
+                    tokio::time::sleep(RETRY_PAUSE).await;
+                }
+            }
+        }
+        self.change_continuity(state, found);
+        self.update_flag().await;
+    }
+
+    /// Returns whether the state was `from`.
+    fn change_continuity(&self, from: Continuity, to: Continuity) -> bool {
+        self.0.data.with(|data| {
+            let matches = data.local_wal.continuity == from;
+            if matches {
+                data.local_wal.continuity = to;
+            }
+            matches
+        })
+    }
+
+    /// Compares the segment that recovery would fetch next, and that would replace the local one. `Unknown` if this
+    /// member has no WAL in it, or is a copy that is not consistent yet.
+    async fn compare_end_of_wal(&self, command: &str) -> Result<CommonTimeline, PgError> {
         let (local, _, history) = self.local_timelines(Deadline::after(TIMEOUT)).await?;
-        let size = self.segment_size().and_then(SegmentSize::new);
-        let size = size.ok_or_else(|| impossible("pg_control could not be read"))?;
-        let place = SegmentPosition::before(local.written, size.bytes());
-        let Some(place) = place.filter(|place| local.written >= local.lsn && place.end_of_segment() > local.written)
+        if local.written < local.lsn || self.known_segment_size()?.start_of(local.written) == local.written {
+            return Ok(CommonTimeline::Unknown);
+        }
+        let history = history.unwrap_or(Lineage::new([], local.timeline));
+        self.compare_with_archived(command, &history, [Some(local.timeline), None], local.written).await
+    }
+
+    /// pg_rewind keeps what precedes the fork, where a snapshot of a primary that has run again has WAL of its own.
+    ///
+    /// # Errors
+    /// The rewind must not run. After a difference, the next divergence check reports it.
+    pub(crate) async fn check_wal_before_fork(&self, source: &Upstream) -> Result<(), PgError> {
+        let Some(command) = repository_command(&self.config()) else { return Ok(()) };
+        let (markers, deadline) = (self.0.markers.clone(), Deadline::after(TIMEOUT));
+        // Partly rewound data was checked before the first attempt.
+        if self.files(move |_| Ok(markers.find(Marker::Rewind).is_some())).await? {
+            return Ok(());
+        }
+        let (local, _, Some(history)) = self.local_timelines(deadline).await? else { return Ok(()) };
+        let leader = deadline.limit(self.leader_position(source, local.timeline)).await;
+        let (leader, session) = leader.ok_or(PgError::TimedOut(TIMEOUT))??;
+        let common = wal_bytes::common_timelines(&local, &history, &leader);
+        let written = common.iter().find_map(|common| Some((common.local_files, common.end?)));
+        let with_leader = self.compare_wal(source, session, common, deadline).await;
+        let with_leader = with_leader.map_err(|unread| impossible(&unread.to_string()))?;
+        let (CommonTimeline::Unknown, Some((files, end)), Some(theirs)) = (with_leader, written, &leader.history)
         else {
+            return Ok(());
+        };
+        match self.compare_with_archived(&command, theirs, files, end).await {
+            Ok(CommonTimeline::Same | CommonTimeline::Unknown) => Ok(()),
+            Ok(CommonTimeline::Other(timeline)) => {
+                self.0.data.with(|data| data.local_wal.continuity = Continuity::Differs(timeline));
+                Err(impossible("the local WAL before the fork differs from the backup repository's"))
+            }
+            // No replay gets past the fork without that segment.
+            Err(PgError::Exited { code, .. }) if code == NOT_ARCHIVED => Ok(()),
+            Err(error) => Err(impossible(&format!(
+                "it has removed the WAL at the fork, and the backup repository cannot be read ({}); repair the \
+                 repository, or reinitialize this member",
+                error.with_causes()
+            ))),
+        }
+    }
+
+    /// Compares the bytes before `end` with the archived segment of `history`. `files` are the timeline of those bytes,
+    /// and its child, whose first segment has a copy.
+    async fn compare_with_archived(
+        &self,
+        command: &str,
+        history: &Lineage,
+        files: [Option<Timeline>; 2],
+        end: Lsn,
+    ) -> Result<CommonTimeline, PgError> {
+        let size = self.known_segment_size()?;
+        let Some(place) = SegmentPosition::before(end, size.bytes()) else { return Ok(CommonTimeline::Unknown) };
+        let read = move |config: &PostgresConfig| Ok(wal_sample::read_any(&config.data_dir, files, place));
+        let (Some(ours), Some(timeline)) = (self.files(read).await?, files[0]) else {
             return Ok(CommonTimeline::Unknown);
         };
-        let read = move |config: &PostgresConfig| Ok(wal_sample::read(&config.data_dir, local.timeline, place).ok());
-        let Some(ours) = self.files(read).await? else { return Ok(CommonTimeline::Unknown) };
-        let segment = history.unwrap_or(Lineage::new([], local.timeline)).segment_name(size, local.written);
-        let fetch = child::shell_in(&self.data_dir(), &wal::expand(restore_command, FETCHED, &segment));
+        let segment = history.segment_name(size, Lsn::new(end.bytes() - 1));
+        let fetch = child::shell_in(&self.data_dir(), &wal::expand(command, FETCHED, &segment));
         let output = child::output(fetch, TIMEOUT).await?;
         if !output.ok() {
             let detail = format!("{segment}: {}", format!("{} {}", output.stdout, output.stderr).trim());
@@ -40,8 +186,12 @@ impl Postgres {
             let path = config.data_dir.join(FETCHED);
             let is_same = ours.is_in(&path).map_err(PgError::file("reading", &path));
             fs::remove_file(&path).map_err(PgError::file("removing", &path))?;
-            Ok(if is_same? { CommonTimeline::Same } else { CommonTimeline::Other(local.timeline) })
+            Ok(if is_same? { CommonTimeline::Same } else { CommonTimeline::Other(timeline) })
         })
         .await
+    }
+
+    fn known_segment_size(&self) -> Result<SegmentSize, PgError> {
+        self.segment_size().and_then(SegmentSize::new).ok_or_else(|| impossible("pg_control could not be read"))
     }
 }

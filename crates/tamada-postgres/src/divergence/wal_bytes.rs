@@ -81,10 +81,7 @@ impl Postgres {
         // A leader that was just promoted may be behind this member.
         let end = ours.zip(theirs.end).map(|(ours, theirs)| ours.min(theirs)).filter(|end| *end > common.start);
         let Some(place) = end.and_then(|end| SegmentPosition::before(end, size)) else { return Ok(None) };
-        let read = move |config: &PostgresConfig| {
-            let from = |timeline| wal_sample::read(&config.data_dir, timeline, place).ok();
-            Ok(common.local_files.into_iter().flatten().find_map(from))
-        };
+        let read = move |config: &PostgresConfig| Ok(wal_sample::read_any(&config.data_dir, common.local_files, place));
         let sample = self.files_quick(read).await?;
         Ok(sample.filter(|sample| !sample.bytes.is_empty()).map(|sample| (place, sample)))
     }
@@ -109,10 +106,10 @@ pub(super) struct SharedTimeline {
     timeline: Timeline,
     start: Lsn,
     /// This member certainly has its WAL up to here. `None` if it has at most received some.
-    end: Option<Lsn>,
+    pub end: Option<Lsn>,
     /// The timelines whose files hold that WAL. After a fork in the middle of a segment, the next timeline's file has a
     /// copy.
-    local_files: [Option<Timeline>; 2],
+    pub local_files: [Option<Timeline>; 2],
     leader_files: [Option<Timeline>; 2],
 }
 

@@ -39,7 +39,7 @@ pub(crate) fn scan(data_dir: &Path, markers: &markers::Markers) -> Files {
         Ok(false) if !has_control_file(data_dir) && crate::storage::has_only_leftovers(data_dir) => Files::Empty,
         Ok(false) => Files::Present(Box::new(Contents {
             major: major(data_dir),
-            backup_label: data_dir.join("backup_label").exists(),
+            backup_label: has_backup_label(data_dir),
             recovery_configured: recovery_configured(data_dir),
             unfinished_rewind: markers.find(Marker::Rewind).is_some(),
             rewind_shows_no_write: markers.find(Marker::RewindBaseline).is_some(),
@@ -48,6 +48,11 @@ pub(crate) fn scan(data_dir: &Path, markers: &markers::Markers) -> Files {
             pid_file: pid_file::read(data_dir),
         })),
     }
+}
+
+/// Whether the data is a clone, a restore or a rewind that has not started yet. Its `pg_control` and WAL are its source's.
+pub(crate) fn has_backup_label(data_dir: &Path) -> bool {
+    data_dir.join("backup_label").exists()
 }
 
 /// Hidden files and `lost+found` are ignored. A directory with `pg_control` is never empty.

@@ -78,6 +78,11 @@ pub(crate) fn read(data_dir: &Path, timeline: Timeline, position: SegmentPositio
     trailing_sample(File::open(path(data_dir, timeline, position))?, position.length)
 }
 
+/// From the first of these timelines whose file can be read.
+pub(crate) fn read_any(data_dir: &Path, files: [Option<Timeline>; 2], position: SegmentPosition) -> Option<WalSample> {
+    files.into_iter().flatten().find_map(|timeline| read(data_dir, timeline, position).ok())
+}
+
 /// Reads backwards, because a segment can have up to 1 GB.
 fn trailing_sample(mut file: impl Read + Seek, mut end: usize) -> io::Result<WalSample> {
     loop {

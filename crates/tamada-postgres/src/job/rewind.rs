@@ -19,6 +19,7 @@ use super::stop::RunCallback;
 use super::{JobHandle, Outcome};
 use crate::configure::{files, validate};
 use crate::connect::rewind_credentials;
+use crate::inspect::data_dir::has_backup_label;
 use crate::inspect::trials::REWIND_CALLS;
 use crate::inspect::wal_sample::SegmentPosition;
 use crate::markers::Marker;
@@ -70,7 +71,11 @@ impl Postgres {
             let why = format!("cannot rewind from {}: {why}", from.name);
             return Ok(if is_partial { JobEnd::Failed(why) } else { JobEnd::Deferred(why) });
         }
-        if let Err(error) = self.has_unarchived_wal().await {
+        let checks = async {
+            self.has_unarchived_wal().await?;
+            self.check_wal_before_fork(upstream).await
+        };
+        if let Err(error) = handle.cancel.unless_cancelled(async { Ok(checks.await) }).await? {
             return Ok(JobEnd::Deferred(format!("cannot rewind from {}: {}", from.name, error.with_causes())));
         }
         if self.discover().await?.is_some() {
@@ -113,6 +118,17 @@ impl Postgres {
                 return Ok(JobEnd::Failed(why.to_owned()));
             }
         }
+        self.rewind_stopped(&from, upstream, history, handle).await
+    }
+
+    /// The steps that change the data. `history` is the source's.
+    async fn rewind_stopped(
+        &self,
+        from: &RewindSource,
+        upstream: &Upstream,
+        history: Lineage,
+        handle: &JobHandle,
+    ) -> Outcome {
         let discarded = self.measure_discarded_wal(&history).await;
         if self.has_diverged_since_checkpoint(&history).await? {
             self.crash_recovery(handle).await?;
@@ -123,7 +139,7 @@ impl Postgres {
             self.restore_host_files().await?;
             return Ok(JobEnd::Deferred(format!("pg_rewind was not run: {}", error.with_causes())));
         }
-        let done = self.run_rewind(&from, &marker_lines(&history), handle).await;
+        let done = self.run_rewind(from, &marker_lines(&history), handle).await;
         if !matches!(done, Ok(Ok(()))) {
             self.forget_harmless_rewind().await?;
         }
@@ -132,7 +148,7 @@ impl Postgres {
         let segment_size = self.segment_size();
         self.0.data.with(|data| data.control = None);
         if let Err(error) = done {
-            return Ok(self.classify_failure(&from, upstream, &error.with_causes()).await);
+            return Ok(self.classify_failure(from, upstream, &error.with_causes()).await);
         }
         if let Some(size) = segment_size {
             self.files(move |config| remove_superseded_segments(&config.data_dir, &history, size)).await?;
@@ -140,7 +156,7 @@ impl Postgres {
         self.forget_standstill();
         self.report_discarded_wal(discarded);
         self.erase_rewind_markers().await?;
-        if let Err(error) = self.write_wal_record(&from, upstream).await {
+        if let Err(error) = self.write_wal_record(from, upstream).await {
             tracing::warn!(
                 "could not write a WAL record on {}; this member may refuse connections until the next write there: {}",
                 from.name,
@@ -204,9 +220,8 @@ impl Postgres {
         let control = control.filter(|control| control.checkpoint_timeline < control.min_recovery_end_timeline);
         let end = control.and_then(|control| Some(Lineage::up_to(control.timeline()?, control.min_recovery_end)));
         let markers = self.0.markers.clone();
-        let is_intact = self.files(move |config| {
-            Ok(markers.find(Marker::Rewind).is_none() && !config.data_dir.join("backup_label").exists())
-        });
+        let is_intact =
+            self.files(move |config| Ok(markers.find(Marker::Rewind).is_none() && !has_backup_label(&config.data_dir)));
         Ok(end.is_some_and(|end| !end.is_within(source)) && is_intact.await?)
     }
 
@@ -216,7 +231,7 @@ impl Postgres {
     async fn last_shutdown(&self) -> LastShutdown {
         self.refresh_control(Deadline::after(CONTROL_TIMEOUT)).await;
         let state = self.0.data.with(|data| data.control.as_ref().map(|control| control.state));
-        let copied = self.files(|config| Ok(config.data_dir.join("backup_label").exists())).await;
+        let copied = self.files(|config| Ok(has_backup_label(&config.data_dir))).await;
         match state {
             Some(ControlState::ShutDown | ControlState::ShutDownInRecovery) => LastShutdown::Clean,
             Some(state) if state.is_dirty_primary() && copied.is_ok_and(|copied| !copied) => {
@@ -450,7 +465,7 @@ impl Postgres {
 /// starts with the same WAL up to the fork.
 fn remove_superseded_segments(data_dir: &Path, history: &Lineage, segment_size: u64) -> Result<(), PgError> {
     // Without the label, pg_rewind has found nothing to do.
-    if !data_dir.join("backup_label").exists() {
+    if !has_backup_label(data_dir) {
         return Ok(());
     }
     let present = wal::segments(data_dir).map_err(PgError::file("looking for WAL in", data_dir))?;

@@ -8,7 +8,7 @@ use tamada_model::*;
 
 use crate::node::{Node, TIMEOUT, fast_stop};
 use crate::repository::with_repository;
-use crate::rewind::compared;
+use crate::rewind::{compared, rewind_from};
 
 fn start(upstream: Upstream) -> Job {
     Job::StartStandby { upstream, role: Role::Replica, timeout: None }
@@ -54,8 +54,8 @@ async fn a_snapshot_that_has_run_again_differs_at_the_same_position() {
     assert_eq!(compared(&a, &b).await.common_timeline, differs, "as a stopped standby");
 }
 
-/// Moves b's WAL up to now into a's repository, and lets a follow b.
-async fn follow_through_the_repository(a: &Node, b: &Node) {
+/// Moves b's WAL up to now into a's repository.
+async fn leave_wal_to_the_repository(a: &Node, b: &Node) {
     let last = b.sql("CREATE TABLE late (); SELECT pg_walfile_name(pg_switch_wal())").await.unwrap();
     b.sql("CHECKPOINT").await;
     for file in fs::read_dir(b.config.data_dir.join("pg_wal")).unwrap().map(Result::unwrap) {
@@ -64,24 +64,41 @@ async fn follow_through_the_repository(a: &Node, b: &Node) {
             fs::rename(file.path(), a.dir().join("archive").join(name)).unwrap();
         }
     }
-    assert_eq!(a.run(start(b.upstream())).await, JobEnd::Done);
 }
 
 #[tokio::test]
 async fn a_fork_is_found_in_the_repository_if_the_leader_has_removed_that_wal() {
     let (a, b) = reverted().await;
     assert_eq!(a.run(Job::CrashRecovery).await, JobEnd::Done);
-    follow_through_the_repository(&a, &b).await;
+    leave_wal_to_the_repository(&a, &b).await;
+    assert_eq!(a.run(start(b.upstream())).await, JobEnd::Done);
     a.until("it reads no WAL from the repository", |facts| facts.stuck().is_some()).await;
     assert_eq!(compared(&a, &b).await.common_timeline, CommonTimeline::Other(Timeline::FIRST));
     assert_eq!(a.sql("SELECT to_regclass('late')").await, None);
 }
 
 #[tokio::test]
+async fn a_snapshot_that_has_written_past_the_fork_is_compared_with_the_repository_before_a_rewind() {
+    let (a, b) = reverted().await;
+    // Each recovery ends with a checkpoint, and the first one ends at the fork.
+    for _ in 0..2 {
+        assert_eq!(a.run(Job::CrashRecovery).await, JobEnd::Done);
+    }
+    leave_wal_to_the_repository(&a, &b).await;
+    let before = compared(&a, &b).await;
+    assert!(before.shutdown_checkpoint_end > before.leader_history.unwrap().last_fork());
+    assert_eq!(before.common_timeline, CommonTimeline::Unknown);
+    let end = a.run(rewind_from(&b)).await;
+    assert!(matches!(&end, JobEnd::Deferred(why) if why.contains("differs from the backup repository")), "{end:?}");
+    assert_eq!(compared(&a, &b).await.common_timeline, CommonTimeline::Other(Timeline::FIRST));
+}
+
+#[tokio::test]
 #[ignore = "make test-all"]
 async fn a_snapshot_that_has_not_run_catches_up_from_the_repository() {
     let (a, b) = reverted().await;
-    follow_through_the_repository(&a, &b).await;
+    leave_wal_to_the_repository(&a, &b).await;
+    assert_eq!(a.run(start(b.upstream())).await, JobEnd::Done);
     a.replays_all_of(&b).await;
     assert_eq!(a.sql("SELECT count(*) FROM t").await.as_deref(), Some("1000"));
 }
