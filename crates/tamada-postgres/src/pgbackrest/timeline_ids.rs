@@ -13,35 +13,54 @@ use crate::PgError;
 use crate::inspect::history;
 
 impl PgBackRest {
-    /// Copies those history files from `pg_wal` that a restore to `latest` looks for and no repository has. They are not
-    /// left to the archiver, because pgBackRest would replace a real file with a placeholder.
+    /// Gives each repository the history files that a restore to `latest` looks for. They are not left to the archiver,
+    /// because pgBackRest would replace a real file with a placeholder.
     pub(crate) async fn archive_missing_histories(&self, own: &Lineage) -> Result<(), PgError> {
-        let mut missing = ids_on_the_way(own);
-        if missing.is_empty() || self.tool().is_err() {
+        let needed = ids_on_the_way(own);
+        if needed.is_empty() || self.tool().is_err() {
             return Ok(());
         }
-        let (mut archived, mut oldest_backup) = (BTreeSet::new(), own.timeline());
+        let (mut archived, mut missing) = (BTreeSet::new(), BTreeSet::new());
         for one in self.repositories().await? {
             let mut repository = one.repository()?;
             let stanza = one.read_stanza(&mut repository).await?;
             let system = self.data.with(|data| data.system_id);
             stanza.catalog.check_system(system).map_err(|why| PgError::Misconfigured(why.to_string()))?;
-            oldest_backup = stanza.catalog.backups.iter().map(|backup| backup.timeline).fold(oldest_backup, Ord::min);
+            let oldest = stanza.catalog.backups.iter().map(|backup| backup.timeline).fold(own.timeline(), Ord::min);
             let listing = archive::list(&repository, &stanza.archives, &[]).await?;
-            archived.extend(archive::history_files(&listing).into_keys());
-        }
-        missing.retain(|timeline| *timeline > oldest_backup && !archived.contains(timeline));
-        // A server whose newest history file is a placeholder does not start.
-        if !missing.is_empty() && !archived.contains(&own.timeline()) {
-            return Err(PgError::Misconfigured(format!("{} is not archived", history::file_name(own.timeline()))));
+            let present = archive::history_files(&listing);
+            let lacking: Vec<_> = needed.iter().filter(|it| **it > oldest && !present.contains_key(*it)).collect();
+            // A server whose newest history file is a placeholder does not start.
+            if !lacking.is_empty() && !present.contains_key(&own.timeline()) {
+                return Err(PgError::Misconfigured(format!("{} is not archived", history::file_name(own.timeline()))));
+            }
+            missing.extend(lacking);
+            archived.extend(present.into_keys());
         }
         for timeline in missing {
-            let mut repository = self.repository()?;
-            repository.config.repo = None;
-            let file = history::path(&self.files.data_dir(), timeline).display().to_string();
-            repository.run(&["archive-push", "--no-archive-async", "--reset-archive-push-queue-max", &file]).await?;
-            tracing::info!("archived {file}, without which a restore to the latest timeline would end early");
+            self.archive_history(timeline, archived.contains(&timeline)).await?;
         }
+        Ok(())
+    }
+
+    /// `archive-push` writes to all repositories, so a file that one of them has is preferred to the one in `pg_wal`.
+    async fn archive_history(&self, timeline: Timeline, is_in_another: bool) -> Result<(), PgError> {
+        let (mut repository, name) = (self.repository()?, history::file_name(timeline));
+        repository.config.repo = None;
+        let directory = scratch_directory(&self.files, &self.markers, "archived-history").await?;
+        let push = async {
+            let mut file = history::path(&self.files.data_dir(), timeline);
+            if is_in_another {
+                file = directory.join(&name);
+                self.fetch_segment(&repository, &name, &file).await?;
+            }
+            let file = file.to_string_lossy();
+            repository.run(&["archive-push", "--no-archive-async", "--reset-archive-push-queue-max", &file]).await
+        };
+        let pushed = push.await;
+        self.files.run(move |_| fs::remove_dir_all(&directory).map_err(PgError::file("removing", &directory))).await?;
+        pushed?;
+        tracing::info!("archived {name}, without which a restore to the latest timeline would end early");
         Ok(())
     }
 
