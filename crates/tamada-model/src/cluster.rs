@@ -354,6 +354,9 @@ pub struct Status {
     pub timeline: Option<Timeline>,
     /// The fingerprint of that timeline, or of the previous one if the leader stopped before publishing it.
     pub fingerprint: Option<TimelineFingerprint>,
+    /// The last timeline whose history file a leader without a `backup` section has archived. Patroni does not write this
+    /// field.
+    pub archived_timeline: Option<Timeline>,
     /// The leader shut down at `optime` and wrote nothing after it. Patroni does not write this field.
     pub ended: bool,
     /// The leader's site.

@@ -188,6 +188,8 @@ pub struct DataDirInfo {
     /// The newest timeline with a history file in `pg_wal`, counting as PostgreSQL does: without gaps from the timeline
     /// in pg_control. A standby switches to it even before it has replayed any of it. `None`: unknown.
     pub newest_timeline: Option<Timeline>,
+    /// Its history file counts as archived. This is read only without a `backup` section.
+    pub is_newest_archived: bool,
     /// The ancestors of a running server's timeline with their switch points, oldest first. Empty if unknown, or on
     /// timeline 1.
     pub history: Vec<WalPoint>,

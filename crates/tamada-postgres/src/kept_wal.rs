@@ -14,6 +14,7 @@ use std::time::Duration;
 use tamada_model::{Mono, Probe, Role, Wait};
 use tamada_net::clock::mono;
 
+use crate::inspect::data_dir::has_backup_label;
 use crate::inspect::{control, data_dir};
 use crate::job::CancelToken;
 use crate::markers::Marker;
@@ -66,7 +67,7 @@ impl Postgres {
         let has_files = self.files(move |config| {
             let is_own = data_dir::is_complete(&config.data_dir, &markers)
                 && markers.find(Marker::Rewind).is_none()
-                && !config.data_dir.join("backup_label").exists();
+                && !has_backup_label(&config.data_dir);
             Ok(is_own && !wal::unarchived(&config.data_dir)?.is_empty())
         });
         match has_files.await {
@@ -285,7 +286,7 @@ pub(crate) fn has_marked_wal_ready(data_dir: &Path) -> bool {
     let modified = |path: PathBuf| fs::metadata(path).and_then(|file| file.modified()).ok();
     let copied_at = modified(data_dir.join("backup_label.old"));
     wal::ready_files(data_dir)
-        .map_or(true, |files| files.iter().any(|file| modified(status_file(data_dir, file)) > copied_at))
+        .map_or(true, |files| files.iter().any(|file| modified(wal::ready_file(data_dir, file)) > copied_at))
 }
 
 /// Returns the number of files. Each is durable here before PostgreSQL may remove its own.
@@ -325,19 +326,19 @@ fn keep(data_dir: &Path, place: &Path, method: Keep) -> io::Result<usize> {
 
 /// An interrupted copy lacks the status file, and an interrupted move the segment.
 fn is_kept(place: &Path, file: &str) -> bool {
-    status_file(place, file).exists() && place.join("pg_wal").join(file).exists()
+    wal::ready_file(place, file).exists() && place.join("pg_wal").join(file).exists()
 }
 
 fn copy_file(data_dir: &Path, place: &Path, file: &str) -> io::Result<()> {
     let copy = place.join("pg_wal").join(file);
-    wal::if_found(fs::remove_file(status_file(place, file)))?;
+    wal::if_found(fs::remove_file(wal::ready_file(place, file)))?;
     let copied = fs::copy(data_dir.join("pg_wal").join(file), &copy);
     if report_if_recycled(data_dir, file) {
         return wal::if_found(fs::remove_file(copy)).map(drop);
     }
     copied?;
     fs::File::open(copy)?.sync_all()?;
-    fs::File::create(status_file(place, file)).map(drop)
+    fs::File::create(wal::ready_file(place, file)).map(drop)
 }
 
 /// Returns false if `place` is on another file system. A hard link would not do: PostgreSQL and pg_rewind overwrite
@@ -345,11 +346,11 @@ fn copy_file(data_dir: &Path, place: &Path, file: &str) -> io::Result<()> {
 fn move_file(data_dir: &Path, place: &Path, file: &str) -> io::Result<bool> {
     let target = place.join("pg_wal").join(file);
     wal::if_found(fs::remove_file(&target))?;
-    fs::File::create(status_file(place, file))?.sync_all()?;
+    fs::File::create(wal::ready_file(place, file))?.sync_all()?;
     let Err(error) = fs::rename(data_dir.join("pg_wal").join(file), target) else {
-        return wal::if_found(fs::remove_file(status_file(data_dir, file))).map(|_| true);
+        return wal::if_found(fs::remove_file(wal::ready_file(data_dir, file))).map(|_| true);
     };
-    fs::remove_file(status_file(place, file))?;
+    fs::remove_file(wal::ready_file(place, file))?;
     match error.kind() {
         io::ErrorKind::CrossesDevices => Ok(false),
         _ => report_if_recycled(data_dir, file).then_some(true).ok_or(error),
@@ -380,12 +381,8 @@ fn report_if_recycled(data_dir: &Path, file: &str) -> bool {
     is_gone
 }
 
-fn status_file(place: &Path, file: &str) -> PathBuf {
-    place.join("pg_wal/archive_status").join(format!("{file}.ready"))
-}
-
 fn forget(place: &Path, file: &str) -> io::Result<()> {
-    fs::remove_file(status_file(place, file))?;
+    fs::remove_file(wal::ready_file(place, file))?;
     fs::remove_file(place.join("pg_wal").join(file))
 }
 

@@ -192,7 +192,7 @@ impl Postgres {
         // After a crash, the file describes the previous postmaster until the new one replaces it.
         let pid_file = contents.pid_file.as_ref().filter(|file| postmaster.is_some_and(|known| known.pid == file.pid));
         let status = pid_file.map_or(Status::Unknown, |file| file.status);
-        let newest_timeline = self.newest_in_files(deadline).await;
+        let (newest_timeline, is_newest_archived) = self.newest_in_files(deadline).await;
         let restores = self.config().bootstrap.method.as_ref().is_some_and(|(_, it)| crate::job::is_built_in(it));
         let (system_id, control) = self.0.data.with(|data| (data.system_id, data.control.clone()));
         // If another member has restored the cluster meanwhile, this data is replaced: the repository has all of it.
@@ -210,6 +210,7 @@ impl Postgres {
             unfinished_restore: contents.unfinished_restore || was_interrupted,
             bootstrap_method,
             newest_timeline,
+            is_newest_archived,
             history: Vec::new(),
             fingerprint: None,
             received_fingerprint: None,
@@ -217,10 +218,16 @@ impl Postgres {
         (DataDir::DataDirInfo(Box::new(present)), self.known_process(), status)
     }
 
-    async fn newest_in_files(&self, deadline: Deadline) -> Option<Timeline> {
-        let from = self.0.data.with(|data| data.timeline())?;
-        let data_dir = self.data_dir();
-        self.0.disk.probes.run(deadline.left() / 2, move || history::newest(&data_dir, from)).await.ok()
+    /// The newest timeline with a history file, and whether that file is in an archive of the operator's own.
+    async fn newest_in_files(&self, deadline: Deadline) -> (Option<Timeline>, bool) {
+        let (Some(from), config) = (self.0.data.with(|data| data.timeline()), self.config()) else {
+            return (None, false);
+        };
+        let read = move || {
+            let newest = history::newest(&config.data_dir, from);
+            (Some(newest), config.pgbackrest.is_none() && wal::is_done(&config.data_dir, &history::file_name(newest)))
+        };
+        self.0.disk.probes.run(deadline.left() / 2, read).await.unwrap_or_default()
     }
 
     /// Adds the timeline's history and fingerprint. The fingerprint is cached once it has been found.
@@ -232,7 +239,7 @@ impl Postgres {
         let (DataDir::DataDirInfo(present), Some(timeline)) = (&mut data, timeline) else { return data };
         // Peers conclude from this that the position is not on a later timeline, so it must be read after the position.
         if present.newest_timeline.is_some() && answers.live().is_some_and(Live::has_unreplayed_wal) {
-            present.newest_timeline = self.newest_in_files(deadline).await;
+            (present.newest_timeline, present.is_newest_archived) = self.newest_in_files(deadline).await;
         }
         let known = self.0.server.with(|server| server.fingerprint).filter(|origin| origin.timeline == timeline);
         present.fingerprint = match (known, present.control.as_ref().and_then(control::segment_size)) {

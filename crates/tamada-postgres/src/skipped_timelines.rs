@@ -9,11 +9,9 @@ use std::time::Duration;
 use std::{fs, io};
 
 use tamada_model::{Cluster, Lineage, ManagedRepository, MemberName, PostgresConfig, SegmentSize, Timeline};
-use tamada_net::clock::Deadline;
 
 use crate::configure::files;
 use crate::inspect::history;
-use crate::job::stale_histories::POSITION_TIMEOUT;
 use crate::{PgError, Postgres, wal};
 
 const FIRST_RETRY: Duration = Duration::from_millis(100);
@@ -21,13 +19,15 @@ const LONGEST_RETRY: Duration = Duration::from_secs(30);
 
 /// PostgreSQL 15 has added `archive_library`.
 const ARCHIVING: &str = "SELECT current_setting('archive_mode') <> 'off', current_setting('archive_command'), \
-     current_setting('archive_library', true) <> '', current_setting('restore_command') <> ''";
+     current_setting('archive_library', true) <> ''";
 
 /// The IDs that the cluster's leaders have taken, according to the DCS.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct TakenIds {
     /// The highest one that a leader has published.
     pub published: Option<Timeline>,
+    /// The highest one that an archive of the operator's own is known to have.
+    archived: Option<Timeline>,
     /// Another member was elected after that, and may have been promoted without publishing its ID.
     has_unpublished: bool,
 }
@@ -46,7 +46,8 @@ impl TakenIds {
             (Some(_), None) => is_unrecorded,
             (Some(_), Some(it)) => it.promoted_from.is_some() && (is_unrecorded || latest <= Some(it.timeline)),
         };
-        Self { published: latest.max(recorded.map(|recorded| recorded.timeline)), has_unpublished }
+        let published = latest.max(recorded.map(|recorded| recorded.timeline));
+        Self { published, archived: cluster.status.archived_timeline, has_unpublished }
     }
 
     pub fn last(self) -> Option<Timeline> {
@@ -90,21 +91,20 @@ impl Postgres {
     /// segment, the archive refuses the second file, and with it all later WAL. No recovery reads such a file, and
     /// PostgreSQL makes none of a segment that counts as archived.
     async fn withhold_partial_segment(&self) -> Result<(), PgError> {
-        let deadline = Deadline::after(POSITION_TIMEOUT);
-        let end = deadline.limit(self.end_of_data(deadline)).await.flatten();
-        let Some((end, size)) = end.zip(self.segment_size().and_then(SegmentSize::new)) else { return Ok(()) };
+        let (end, size) = (self.end_before_promotion().await, self.segment_size().and_then(SegmentSize::new));
+        let Some((end, size)) = end.zip(size) else { return Ok(()) };
         self.files_quick(move |config| {
-            let status = config.data_dir.join("pg_wal/archive_status");
+            let data_dir = &config.data_dir;
             let mark = || {
                 // Replay may still advance.
-                let later = wal::segments(&config.data_dir)?.split_off(&size.file_name(end.timeline, end.lsn));
+                let later = wal::segments(data_dir)?.split_off(&size.file_name(end.timeline, end.lsn));
                 later
                     .iter()
                     .filter(|name| wal::timeline_of(name) == Some(end.timeline))
-                    .filter(|name| !status.join(format!("{name}.ready")).exists())
-                    .try_for_each(|name| fs::write(status.join(format!("{name}.done")), ""))
+                    .filter(|name| !wal::ready_file(data_dir, name).exists())
+                    .try_for_each(|name| fs::write(wal::done_file(data_dir, name), ""))
             };
-            mark().map_err(PgError::file("marking the last segment as archived in", &status))
+            mark().map_err(PgError::file("marking the last segment as archived in", data_dir))
         })
         .await
     }
@@ -115,24 +115,11 @@ impl Postgres {
         if self.config().pgbackrest.is_some() {
             return taken.last();
         }
-        let row = self.heartbeat_row(ARCHIVING).await.ok();
-        let (archives, reads_archive) = row.map_or((true, false), |row| {
+        let archives = self.heartbeat_row(ARCHIVING).await.ok().is_none_or(|row| {
             let has_command = !ManagedRepository::is_placeholder("archive_command", &row.text(1));
-            (row.boolean(0) && (has_command || row.boolean(2)), row.boolean(3))
+            row.boolean(0) && (has_command || row.boolean(2))
         });
-        match (archives, reads_archive) {
-            (false, _) => taken.last(),
-            // PostgreSQL asks the archive, and skips exactly the IDs that it has.
-            (true, true) => None,
-            // A primary archives its history file first, and has lived long enough to publish the ID.
-            (true, false) => {
-                tracing::warn!(
-                    "without a backup section the agent cannot list the WAL archive; after this promotion, copy each \
-                     history file that the archive lacks from pg_wal, or a restore to the latest timeline ends early"
-                );
-                taken.published
-            }
-        }
+        if archives { taken.archived } else { taken.last() }
     }
 
     /// Tries until `pg_wal` and the repository have a history file for each ID below the primary's.

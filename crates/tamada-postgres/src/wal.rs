@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use tamada_model::{Lsn, Timeline};
 
@@ -86,9 +86,21 @@ pub(crate) fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
+pub(crate) fn ready_file(data_dir: &Path, file: &str) -> PathBuf {
+    data_dir.join(format!("pg_wal/archive_status/{file}.ready"))
+}
+
+pub(crate) fn done_file(data_dir: &Path, file: &str) -> PathBuf {
+    ready_file(data_dir, file).with_extension("done")
+}
+
 pub(crate) fn mark_done(data_dir: &Path, segment: &str) -> io::Result<()> {
-    let status = data_dir.join("pg_wal/archive_status");
-    fs::rename(status.join(format!("{segment}.ready")), status.join(format!("{segment}.done")))
+    fs::rename(ready_file(data_dir, segment), done_file(data_dir, segment))
+}
+
+/// A `.done` file beside a `.ready` one is from an earlier file of that name.
+pub(crate) fn is_done(data_dir: &Path, file: &str) -> bool {
+    done_file(data_dir, file).exists() && !ready_file(data_dir, file).exists()
 }
 
 /// `could not open file "…/pg_wal/0000…": …` → the segment.

@@ -478,6 +478,7 @@ impl LocalPostgres {
             bootstrap_method: self.bootstrap_method.map(|status| BootstrapMethod { name: "restore".into(), status }),
             newest_timeline,
             fingerprint: self.origin,
+            is_newest_archived: false,
             received_fingerprint: self.received_origin,
             history: Vec::new(),
         }))

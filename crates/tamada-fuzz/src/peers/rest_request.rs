@@ -72,6 +72,7 @@ static REPORT: LazyLock<watch::Sender<Arc<Report>>> = LazyLock::new(|| {
         newest_timeline: None,
         history: Vec::new(),
         fingerprint: None,
+        is_newest_archived: false,
         received_fingerprint: None,
     }));
     watch::Sender::new(Arc::new(report))

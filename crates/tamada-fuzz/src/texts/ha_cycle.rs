@@ -60,6 +60,7 @@ fn postgres(report: &Report, now: Now) -> PostgresFacts {
         newest_timeline: None,
         history: Vec::new(),
         fingerprint: None,
+        is_newest_archived: false,
         received_fingerprint: None,
     };
     PostgresFacts {

@@ -24,7 +24,7 @@ use super::rewind::CONTROL_TIMEOUT;
 const ASIDE: &str = ".history.aside";
 
 /// How long a promotion waits to learn the local position.
-pub(crate) const POSITION_TIMEOUT: Duration = Duration::from_secs(1);
+const POSITION_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Postgres {
     /// For a running standby, which then fetches the leader's history file within seconds.
@@ -64,6 +64,11 @@ impl Postgres {
         .await
     }
 
+    pub(crate) async fn end_before_promotion(&self) -> Option<WalPoint> {
+        let deadline = Deadline::after(POSITION_TIMEOUT);
+        deadline.limit(self.end_of_data(deadline)).await.flatten()
+    }
+
     pub(super) async fn restore_histories(&self) -> Result<(), PgError> {
         const DOING: &str = "restoring a history file in";
         let files =
@@ -71,8 +76,7 @@ impl Postgres {
         if files.is_empty() {
             return Ok(());
         }
-        let deadline = Deadline::after(POSITION_TIMEOUT);
-        let end = deadline.limit(self.end_of_data(deadline)).await.flatten();
+        let end = self.end_before_promotion().await;
         self.files(move |config| {
             files.iter().try_for_each(|file| restore_history(file, end)).map_err(PgError::file(DOING, &config.data_dir))
         })

@@ -135,6 +135,7 @@ impl PgModel {
                 .map(|branch| self.wal.history(branch).into_iter().map(WalPoint::from).collect())
                 .unwrap_or_default(),
             fingerprint: reported_timeline(answers).and_then(|timeline| self.fingerprint_in(files, timeline)),
+            is_newest_archived: false,
             received_fingerprint: reported_timeline(answers)
                 .map(|replayed| (replayed, self.wal.timeline(files.end.0)))
                 .filter(|(replayed, received)| received > replayed)

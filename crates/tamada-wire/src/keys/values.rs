@@ -30,6 +30,7 @@ fn read_status_field(status: &mut Status, key: &str, value: Value) {
         "logical_slots" => status.logical_slots = parse_names(&value),
         "timeline" => status.timeline = parse_timeline(&value),
         "origin" => status.fingerprint = parse_fingerprint(&value),
+        "archived_timeline" => status.archived_timeline = parse_timeline(&value),
         "ended" => status.ended = value == Value::Bool(true),
         "current_site" => status.current_site = value.as_str().and_then(Site::new),
         "switchback" => status.switchback = value.as_str().map(MemberName::new),
@@ -56,6 +57,7 @@ pub fn status_json(status: &Status) -> String {
         }
         object.put_some("timeline", status.timeline.map(Timeline::number));
         object.put_some("origin", status.fingerprint.map(fingerprint_object));
+        object.put_some("archived_timeline", status.archived_timeline.map(Timeline::number));
         object.put_some("ended", status.ended.then_some(true));
         object.put_some("current_site", status.current_site.as_ref().map(Site::as_str));
         object.put_some("switchback", status.switchback.as_ref().map(MemberName::as_str));

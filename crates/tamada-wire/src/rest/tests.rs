@@ -125,6 +125,7 @@ fn data_with(origin: Option<TimelineFingerprint>, history: Vec<WalPoint>) -> Dat
         newest_timeline: Timeline::new(6),
         history,
         fingerprint: origin,
+        is_newest_archived: false,
         received_fingerprint: None,
     }))
 }

@@ -1,6 +1,7 @@
 //! Promotions of a member that has missed a timeline, and what the archive can restore afterwards.
 
 use std::fs;
+use std::path::Path;
 
 use serde_json::json;
 
@@ -18,13 +19,11 @@ fn rows(cluster: &TestCluster, member: usize) -> Option<String> {
 }
 
 /// a is the leader on timeline 1 and has a backup. Both members have row 1.
-fn backed_up(b_archives: bool) -> TestCluster {
+fn backed_up(prepare: impl FnOnce(&mut TestCluster)) -> TestCluster {
     let mut cluster = TestCluster::with_short_ttl(DcsKind::Etcd, 3);
     pgbackrest::configure(&mut cluster);
-    if !b_archives {
-        cluster.members[B].parameters = cluster.members[B].parameters.replace("archive-push", "no-such-command");
-        cluster.write_configuration(B, "");
-    }
+    prepare(&mut cluster);
+    [A, B].into_iter().for_each(|member| cluster.write_configuration(member, ""));
     cluster.start(A);
     cluster.wait_for_cluster(0);
     cluster.start(B);
@@ -37,31 +36,46 @@ fn backed_up(b_archives: bool) -> TestCluster {
     cluster
 }
 
+fn break_archiving_on_b(cluster: &mut TestCluster) {
+    cluster.members[B].parameters = cluster.members[B].parameters.replace("archive-push", "no-such-command");
+}
+
 /// a is lost, b takes over on timeline 2 and is lost too, and a returns.
-fn two_losses(b_archives: bool) {
-    let mut cluster = backed_up(b_archives);
+fn lose_both(cluster: &mut TestCluster, while_b_leads: impl FnOnce(&TestCluster)) {
     cluster.kill_host(A);
     wait("b takes writes", || cluster.sql(B, "insert into t values (2)").ok());
     wait("b has published its timeline", || cluster.get(B, "/history").filter(|(_, body)| body.contains("\"b\"")));
-    if b_archives {
-        pgbackrest::archive_wal(&cluster, B);
-    }
+    while_b_leads(cluster);
     cluster.kill_host(B);
     cluster.start(A);
     wait("a takes writes", || cluster.sql(A, "insert into t values (3)").ok());
+}
+
+fn second_history_file(repository: &Path) -> Option<String> {
+    let archives = fs::read_dir(repository.join("archive").join(pgbackrest::STANZA)).ok()?;
+    archives.flatten().find_map(|archive| fs::read_to_string(archive.path().join("00000002.history")).ok())
+}
+
+/// The rows after a restore to the latest timeline, by pgBackRest alone.
+fn restored_rows(cluster: &TestCluster, options: &[&str]) -> String {
+    pgbackrest::run(cluster, COPY, &[options, &["--archive-mode=off", "restore"]].concat());
+    cluster.pg_ctl(COPY, &["-o", &format!("-p {}", cluster.members[COPY].postgres), "start"]);
+    wait("the copy is promoted", || cluster.sql(COPY, "create table promoted ()").ok());
+    let restored = rows(cluster, COPY).unwrap();
+    cluster.pg_ctl(COPY, &["-m", "immediate", "stop"]);
+    restored
+}
+
+fn two_losses(b_archives: bool) {
+    let mut cluster = backed_up(if b_archives { |_: &mut _| () } else { break_archiving_on_b });
+    lose_both(&mut cluster, |cluster| _ = b_archives.then(|| pgbackrest::archive_wal(cluster, B)));
     let partial = "select count(*) from pg_ls_waldir() where name like '%.partial'";
     assert_eq!(cluster.sql(A, partial).unwrap(), "0", "the archive may have b's file of that name, and refuse a's");
     assert!(pgbackrest::archive_wal(&cluster, A).starts_with("00000003"));
 
-    let archive = fs::read_dir(pgbackrest::repository(&cluster).join("archive").join(pgbackrest::STANZA)).unwrap();
-    let archive = archive.flatten().map(|entry| entry.path()).find(|path| path.is_dir()).unwrap();
-    let history = || fs::read_to_string(archive.join("00000002.history")).ok();
+    let history = || second_history_file(&pgbackrest::repository(&cluster));
     wait("the archive has a file for timeline 2", history);
-    pgbackrest::run(&cluster, COPY, &["--archive-mode=off", "restore"]);
-    cluster.pg_ctl(COPY, &["-o", &format!("-p {}", cluster.members[COPY].postgres), "start"]);
-    wait("the copy is promoted", || cluster.sql(COPY, "create table promoted ()").ok());
-    assert_eq!(rows(&cluster, COPY).unwrap(), "{1,3}");
-    cluster.pg_ctl(COPY, &["-m", "immediate", "stop"]);
+    assert_eq!(restored_rows(&cluster, &[]), "{1,3}");
     assert_eq!(history().unwrap().starts_with("1\t"), b_archives, "a placeholder replaces no real file");
     let (listing, _) = cluster.ctl(A, &["backups"]);
     assert_eq!(listing.contains("abandoned by a failover"), b_archives, "{listing}");
@@ -81,9 +95,50 @@ fn a_restore_by_hand_gets_past_a_skipped_id_that_was_never_archived() {
     two_losses(false);
 }
 
+#[test]
+#[ignore = "make test-all"]
+fn without_a_backup_section_only_an_archived_id_is_skipped() {
+    for (b_archives, timeline) in [(true, "00000003"), (false, "00000002")] {
+        let mut cluster = backed_up(|cluster| {
+            cluster.members.iter_mut().for_each(|member| member.sections.clear());
+            if !b_archives {
+                break_archiving_on_b(cluster);
+            }
+        });
+        lose_both(&mut cluster, |cluster| {
+            let published = if b_archives { "\"archived_timeline\":2" } else { "\"timeline\":2" };
+            wait(published, || cluster.etcdctl(&["get", "/service/test/status"]).contains(published).then_some(()));
+        });
+        assert!(pgbackrest::archive_wal(&cluster, A).starts_with(timeline));
+        assert_eq!(restored_rows(&cluster, &[]), "{1,3}");
+    }
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn a_second_repository_gets_the_real_file_of_a_skipped_id() {
+    let mut cluster = backed_up(|cluster| {
+        let second = format!("[global]\nrepo2-path={}/offsite\nrepo2-retention-full=9", cluster.base.display());
+        for file in [A, COPY].map(|member| pgbackrest::config(cluster, member)) {
+            fs::write(&file, fs::read_to_string(&file).unwrap().replace("[global]", &second)).unwrap();
+        }
+    });
+    pgbackrest::run(&cluster, A, &["--repo=2", "--type=full", "backup"]);
+    let offsite = cluster.base.join("offsite");
+    lose_both(&mut cluster, |cluster| {
+        pgbackrest::archive_wal(cluster, B);
+        assert_eq!(second_history_file(&offsite), None);
+    });
+    pgbackrest::archive_wal(&cluster, A);
+    let copied = wait("the second repository has a file for timeline 2", || second_history_file(&offsite));
+    assert!(copied.starts_with("1\t"), "{copied}");
+    assert_eq!(second_history_file(&pgbackrest::repository(&cluster)), Some(copied));
+    assert_eq!(restored_rows(&cluster, &["--repo=2"]), "{1,3}");
+}
+
 /// b is promoted by hand and archives timeline 2. The DCS knows nothing of that, so a takes the same ID.
 fn id_used_twice(is_ancestor: bool) {
-    let mut cluster = backed_up(true);
+    let mut cluster = backed_up(|_| ());
     [B, A].into_iter().for_each(|member| _ = cluster.stop(member));
     cluster.promote_by_hand(B);
     cluster.sql(B, "insert into t values (2)").unwrap();
