@@ -189,9 +189,10 @@ fn hint(reason: &Ineligible, view: &View<'_>) -> Option<String> {
     let start = || without_loss(view);
     let start_or_lose = |loss: String| {
         format!(
-            "if no other member takes over, {}, or accept the loss of {loss} with a manual failover: {failover}{}",
+            "if no other member takes over, {}, {}or accept the loss of {loss} with a manual failover: {failover}{}",
             start(),
-            smaller_loss(view).unwrap_or_default()
+            recovery(view).unwrap_or_default(),
+            better_candidate(view).map(|name| format!(". A failover to {name} loses less")).unwrap_or_default()
         )
     };
     Some(match reason {
@@ -292,15 +293,15 @@ fn without_loss(view: &View<'_>) -> String {
 }
 
 /// A promotion does not read the repository, which may have much that a member has missed while it was down.
-fn smaller_loss(view: &View<'_>) -> Option<String> {
-    if let Some(name) = better_candidate(view) {
-        return Some(format!(". A failover to {name} loses less"));
-    }
-    let (cluster, scope, me) = (view.cluster().filter(|_| view.me.has_backups)?, &view.me.scope, &view.me.name);
-    let mine = own_effective_position(view, cluster).filter(|mine| *mine < cluster.status.optime)?;
+fn recovery(view: &View<'_>) -> Option<String> {
+    let (cluster, scope, me) = (view.cluster()?, &view.me.scope, &view.me.name);
+    let is_possible = view.me.has_backups && better_candidate(view).is_none();
+    let timeline = cluster.status.timeline.filter(|_| is_possible)?;
+    let shared = own_effective_position(view, cluster).filter(|shared| *shared < cluster.status.optime)?;
+    let instead = if view.wal_position() > Some(shared) { " instead of this member's own" } else { "" };
     Some(format!(
-        ". First run `tamadactl backups {scope}`: if its last \"To LSN\" is above {mine}, a recovery loses less: \
-         tamadactl pitr {scope} --member {me} --target-lsn LSN"
+        "or recover the archived WAL after {shared}{instead}, if `tamadactl backups {scope}` shows a higher \"To LSN\" \
+         for timeline {timeline} (`tamadactl pitr {scope} --member {me} --target-lsn LSN`), "
     ))
 }
 
