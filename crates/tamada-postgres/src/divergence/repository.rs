@@ -122,18 +122,16 @@ impl Postgres {
         self.compare_with_archived(command, &history, [Some(local.timeline), None], local.written).await
     }
 
-    /// pg_rewind keeps what precedes the fork, where a snapshot of a primary that has run again has WAL of its own.
-    ///
-    /// # Errors
-    /// The rewind must not run. After a difference, the next divergence check reports it.
-    pub(crate) async fn check_wal_before_fork(&self, source: &Upstream) -> Result<(), PgError> {
-        let Some(command) = repository_command(&self.config()) else { return Ok(()) };
+    /// pg_rewind keeps what precedes the fork, where a snapshot of a primary that has run again has WAL of its own. The
+    /// next divergence check reports a difference.
+    pub(crate) async fn differs_before_fork(&self, source: &Upstream) -> Result<bool, PgError> {
+        let Some(command) = repository_command(&self.config()) else { return Ok(false) };
         let (markers, deadline) = (self.0.markers.clone(), Deadline::after(TIMEOUT));
         // Partly rewound data was checked before the first attempt.
         if self.files(move |_| Ok(markers.find(Marker::Rewind).is_some())).await? {
-            return Ok(());
+            return Ok(false);
         }
-        let (local, _, Some(history)) = self.local_timelines(deadline).await? else { return Ok(()) };
+        let (local, _, Some(history)) = self.local_timelines(deadline).await? else { return Ok(false) };
         let leader = deadline.limit(self.leader_position(source, local.timeline)).await;
         let (leader, session) = leader.ok_or(PgError::TimedOut(TIMEOUT))??;
         let common = wal_bytes::common_timelines(&local, &history, &leader);
@@ -142,19 +140,19 @@ impl Postgres {
         let with_leader = with_leader.map_err(|unread| impossible(&unread.to_string()))?;
         let (CommonTimeline::Unknown, Some((files, end)), Some(theirs)) = (with_leader, written, &leader.history)
         else {
-            return Ok(());
+            // The rewind replaces a later timeline, whose WAL has only been received.
+            return Ok(matches!(with_leader, CommonTimeline::Other(timeline) if timeline <= local.timeline));
         };
         match self.compare_with_archived(&command, theirs, files, end).await {
-            Ok(CommonTimeline::Same | CommonTimeline::Unknown) => Ok(()),
+            Ok(CommonTimeline::Same | CommonTimeline::Unknown) => Ok(false),
             Ok(CommonTimeline::Other(timeline)) => {
                 self.0.data.with(|data| data.local_wal.continuity = Continuity::Differs(timeline));
-                Err(impossible("the local WAL before the fork differs from the backup repository's"))
+                Ok(true)
             }
             // No replay gets past the fork without that segment.
-            Err(PgError::Exited { code, .. }) if code == NOT_ARCHIVED => Ok(()),
+            Err(PgError::Exited { code, .. }) if code == NOT_ARCHIVED => Ok(false),
             Err(error) => Err(impossible(&format!(
-                "it has removed the WAL at the fork, and the backup repository cannot be read ({}); repair the \
-                 repository, or reinitialize this member",
+                "the leader has removed the WAL at the fork, and the backup repository cannot be read: {}",
                 error.with_causes()
             ))),
         }

@@ -71,12 +71,13 @@ impl Postgres {
             let why = format!("cannot rewind from {}: {why}", from.name);
             return Ok(if is_partial { JobEnd::Failed(why) } else { JobEnd::Deferred(why) });
         }
-        let checks = async {
-            self.has_unarchived_wal().await?;
-            self.check_wal_before_fork(upstream).await
-        };
-        if let Err(error) = handle.cancel.unless_cancelled(async { Ok(checks.await) }).await? {
+        if let Err(error) = self.has_unarchived_wal().await {
             return Ok(JobEnd::Deferred(format!("cannot rewind from {}: {}", from.name, error.with_causes())));
+        }
+        match handle.cancel.unless_cancelled(async { Ok(self.differs_before_fork(upstream).await) }).await? {
+            Ok(false) => {}
+            Ok(true) => return Ok(JobEnd::Deferred(format!("{} has other WAL before the fork", from.name))),
+            Err(error) => return Ok(self.classify_failure(&from, upstream, &error.with_causes()).await),
         }
         if self.discover().await?.is_some() {
             // Keep the server running for read-only clients until the source is usable.

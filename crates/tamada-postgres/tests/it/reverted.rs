@@ -88,9 +88,29 @@ async fn a_snapshot_that_has_written_past_the_fork_is_compared_with_the_reposito
     let before = compared(&a, &b).await;
     assert!(before.shutdown_checkpoint_end > before.leader_history.unwrap().last_fork());
     assert_eq!(before.common_timeline, CommonTimeline::Unknown);
+    let (program, away) = (a.dir().join("pgbackrest"), a.dir().join("away"));
+    fs::rename(&program, &away).unwrap();
     let end = a.run(rewind_from(&b)).await;
-    assert!(matches!(&end, JobEnd::Deferred(why) if why.contains("differs from the backup repository")), "{end:?}");
+    assert!(matches!(&end, JobEnd::Failed(why) if why.contains("repository cannot be read")), "{end:?}");
+    fs::rename(away, program).unwrap();
+    assert_eq!(a.run(rewind_from(&b)).await, JobEnd::Deferred("b has other WAL before the fork".to_owned()));
     assert_eq!(compared(&a, &b).await.common_timeline, CommonTimeline::Other(Timeline::FIRST));
+}
+
+#[tokio::test]
+#[ignore = "make test-all"]
+async fn a_former_primary_whose_wal_the_repository_confirms_is_rewound() {
+    let a = Node::primary_with("a", with_repository).await;
+    let b = Node::standby_of(&a, "b").await;
+    a.sql("CREATE TABLE t AS SELECT 1 AS i; CHECKPOINT").await;
+    b.replays_all_of(&a).await;
+    assert_eq!(b.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    a.sql("INSERT INTO t VALUES (2)").await;
+    a.run(Job::Stop(fast_stop())).await;
+    leave_wal_to_the_repository(&a, &b).await;
+    assert_eq!(compared(&a, &b).await.common_timeline, CommonTimeline::Unknown);
+    assert_eq!(a.run(rewind_from(&b)).await, JobEnd::Done);
+    assert!(fs::read_to_string(a.dir().join("requests")).unwrap().starts_with("00000002"));
 }
 
 #[tokio::test]
