@@ -494,7 +494,7 @@ codes! {
         "Another cluster owns the stanza: [the original](disaster-recovery.md#if-the-original-still-runs) of this \
          one, or [its successor](disaster-recovery.md#if-the-original-returns-later)."),
     StanzaPending "stanza-pending" doctor(Lasting, "warning",
-        "A restored cluster does not archive yet, and waits to see whether its original still runs."),
+        "The cluster does not archive until it knows whether another one, such as its original, uses the stanza."),
     SettingsNotSaved "settings-not-saved" doctor(Lasting, "warning",
         "The leader cannot store the cluster's settings in the repository, so a restore would bring back older \
          ones."),

@@ -26,6 +26,9 @@ pub struct Ownership {
     pub take_over: bool,
     /// Why the leader cannot store the cluster's record.
     pub record_error: Option<String>,
+    /// Why the leader cannot find out who owns a stanza that is new to the cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owner_error: Option<String>,
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]

@@ -25,7 +25,16 @@ pub fn read(text: &str) -> bool {
 /// A restored cluster writes nothing while it waits, and takes the stanza only with the highest term.
 fn claim(records: &[ClusterRecord]) {
     let (id, repository) = ("new".to_owned(), "main /r".to_owned());
-    let own = Ownership { id, repository, term: 0, withheld: true, rival: None, take_over: false, record_error: None };
+    let own = Ownership {
+        id,
+        repository,
+        term: 0,
+        withheld: true,
+        rival: None,
+        take_over: false,
+        record_error: None,
+        owner_error: None,
+    };
     assert!([Wait::Running, Wait::ArchiveGrew].iter().all(|wait| readers::next(&own, records, *wait).withheld));
     let next = readers::next(&own, records, Wait::Over);
     assert!(next.withheld || records.iter().all(|record| record.term < next.term || next.term == u64::MAX));

@@ -198,11 +198,11 @@ impl Keeper {
 
     /// The next check that succeeds ends the report.
     async fn report_unknown_owner(&mut self, repository: &str, error: &PgError, layers: &Layers) {
-        let Some(own) = self.own(repository).filter(|own| own.record_error.is_none()).cloned() else { return };
+        let Some(own) = self.own(repository).filter(|own| own.owner_error.is_none()).cloned() else { return };
         if self.postgres.pgbackrest().is_stanza_unchecked().await.is_ok_and(|it| it) {
-            let why = format!("archiving waits until the stanza's owner is known: {}", error.with_causes());
-            if self.store(Ownership { record_error: Some(one_line(&why)), ..own }, layers).await.is_ok() {
-                tracing::warn!("{why}");
+            let why = one_line(&error.with_causes());
+            if self.store(Ownership { owner_error: Some(why.clone()), ..own }, layers).await.is_ok() {
+                tracing::warn!("archiving waits until the stanza's owner is known: {why}");
             }
         }
     }
@@ -260,7 +260,7 @@ impl Keeper {
         let published = published.pop();
         let is_asking = published.is_some() && own.term == 0 && own.rival.is_none();
         let wait = if is_asking { duty.wait(&self.postgres, own.withheld).await? } else { Wait::Running };
-        let mut next = rules::next(&own, &others, wait);
+        let mut next = Ownership { owner_error: None, ..rules::next(&own, &others, wait) };
         if next.withheld {
             // Also if the DCS cannot be written.
             self.postgres.pgbackrest().withhold_stanza(Some(true)).await?;
@@ -410,7 +410,16 @@ fn no_claim() -> Result<Ownership, PgError> {
     let random =
         tamada_config::secrets::random_password().map_err(|error| PgError::Misconfigured(error.to_string()))?;
     let (id, repository) = (random[..16].to_owned(), String::new());
-    Ok(Ownership { id, repository, term: 0, withheld: false, rival: None, take_over: false, record_error: None })
+    Ok(Ownership {
+        id,
+        repository,
+        term: 0,
+        withheld: false,
+        rival: None,
+        take_over: false,
+        record_error: None,
+        owner_error: None,
+    })
 }
 
 fn writer(name: &MemberName, host: &str) -> String {

@@ -10,6 +10,9 @@ pub fn ownership(input: &Input<'_>, tasks: &BackupTasks, findings: &mut Findings
     let Some(own) = tasks.ownership.as_ref().filter(|_| has_stanza) else { return };
     if let Some(conflict) = own.conflict() {
         findings.add(Status::Critical, Code::StanzaConflict, conflict).hint(own.remedy(input.scope));
+    } else if let Some(error) = &own.owner_error {
+        let message = format!("archiving waits until the stanza's owner is known: {error}");
+        findings.add(Status::Warning, Code::StanzaPending, message).hint("fix the cause; pg_wal grows until then");
     } else if own.withheld {
         let message = "archiving waits to see whether another cluster still uses the stanza";
         let hint = "this takes about 90 s, and needs a repository that this cluster can write to";

@@ -112,7 +112,16 @@ mod tests {
 
     fn own(term: u64, withheld: bool) -> Ownership {
         let (id, repository) = ("m".to_owned(), "main /r".to_owned());
-        Ownership { id, repository, term, withheld, rival: None, take_over: false, record_error: None }
+        Ownership {
+            id,
+            repository,
+            term,
+            withheld,
+            rival: None,
+            take_over: false,
+            record_error: None,
+            owner_error: None,
+        }
     }
 
     fn record(id: &str, term: u64, seen: &[&str]) -> ClusterRecord {
