@@ -9,6 +9,8 @@ use crate::{CancelToken, PgError, Postgres, session_settings};
 
 /// pgBackRest's exit code for a command that must run on another host.
 const WRONG_HOST: &str = "72";
+/// Its exit code for a file that it has read, and cannot parse.
+const BAD_FORMAT: &str = "29";
 
 impl PgBackRest {
     /// Makes the stanza accept the running primary, and returns the cluster's backups. It is upgraded only if it has one
@@ -60,7 +62,9 @@ impl PgBackRest {
         let cancel = cancel.watched_by(primary, Wait::Backup);
         run_in_background("taking a backup", backup, &cancel, percent).await.map_err(|error| match error {
             // A full backup reads only the manifests of directories that pgBackRest no longer lists as backups.
-            PgError::Exited { detail, .. } if kind == "full" && detail.contains("unable to load backup manifest") => {
+            PgError::Exited { code, detail, .. }
+                if kind == "full" && code == BAD_FORMAT && detail.contains("unable to load backup manifest") =>
+            {
                 PgError::Misconfigured(format!(
                     "remove the directory of this broken backup from the repository: {detail}"
                 ))
