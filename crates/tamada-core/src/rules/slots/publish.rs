@@ -20,8 +20,6 @@ pub fn status(view: &View<'_>, cluster: &Cluster) -> Option<Status> {
     // A standby leader may have received WAL on a later timeline than it has replayed, so it publishes no timeline.
     let timeline = view.timeline().filter(|_| view.is_primary());
     let is_archived = view.present().is_some_and(|data| data.is_newest_archived && data.newest_timeline == timeline);
-    // A major upgrade begins again with timeline 1.
-    let archived_earlier = cluster.status.archived_timeline.filter(|archived| Some(*archived) <= timeline);
     let (retain_slots, logical_slots) = (retained(view, cluster), survival::published(view, cluster));
     Some(Status {
         optime,
@@ -31,7 +29,7 @@ pub fn status(view: &View<'_>, cluster: &Cluster) -> Option<Status> {
         lost_slots: survival::lost(view, cluster),
         timeline,
         fingerprint: origin,
-        archived_timeline: if is_archived { timeline } else { archived_earlier },
+        archived_timeline: if is_archived { timeline } else { cluster.status.archived_timeline },
         ended: false,
         current_site: view.me.site.clone(),
         switchback: switchback::record(view, cluster),
