@@ -167,10 +167,11 @@ impl Catalog {
         if let Some((_, unknown)) = answers.iter().rfind(|(_, answer)| matches!(answer, Restorability::Unknown(_))) {
             return unknown.clone().problem();
         }
-        let good =
-            answers.iter().rfind(|(it, answer)| *answer == Restorability::Yes && it.is_in(&own) && !it.is_damaged);
-        // After an upgrade, the last good one may be of the former major version.
-        let good = good.map(|(it, _)| &it.label).or(self.former_backups.last().map(|former| &former.label))?;
+        let usable = || answers.iter().filter(|(it, answer)| *answer == Restorability::Yes && it.is_in(&own));
+        let intact = usable().rfind(|(it, _)| !it.is_damaged).map(|(it, _)| &it.label);
+        // After an upgrade, the last good one may be of the former major version. Damaged pages are better than nothing.
+        let good = intact.or(self.former_backups.last().map(|former| &former.label));
+        let good = good.or(usable().next_back().map(|(it, _)| &it.label))?;
         let fault = match self.restorability(last) {
             _ if *good == last.label => return None,
             Restorability::No(_) => "cannot be restored",

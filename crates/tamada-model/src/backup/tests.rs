@@ -492,6 +492,7 @@ fn nothing_relies_on_a_backup_that_cannot_be_restored() {
         let mut damaged = newest.clone();
         damaged.backups[0].is_damaged = true;
         check(&damaged, at(8, 0), "A on 1, Backup A has damaged pages");
+        assert_eq!(damaged.expiry_hold(), newest.expiry_hold());
         let holed = Catalog { wal: vec![run(1, 1, 3), run(1, 5, 9)], ..newest.clone() };
         check(&holed, at(8, 0), why);
         assert!(holed.check_reach(lsn(10, 0)).is_err());
