@@ -14,6 +14,8 @@ use crate::configure::files;
 use crate::inspect::history;
 use crate::{PgError, Postgres, wal};
 
+/// Only a promotion that skips an ID waits for the position, often on a host that has just booted.
+const POSITION_TIMEOUT: Duration = Duration::from_secs(10);
 const FIRST_RETRY: Duration = Duration::from_millis(100);
 const LONGEST_RETRY: Duration = Duration::from_secs(30);
 
@@ -91,8 +93,11 @@ impl Postgres {
     /// segment, the archive refuses the second file, and with it all later WAL. No recovery reads such a file, and
     /// PostgreSQL makes none of a segment that counts as archived.
     async fn withhold_partial_segment(&self) -> Result<(), PgError> {
-        let (end, size) = (self.end_before_promotion().await, self.segment_size().and_then(SegmentSize::new));
-        let Some((end, size)) = end.zip(size) else { return Ok(()) };
+        let end = self.end_of_data_within(POSITION_TIMEOUT).await;
+        let Some((end, size)) = end.zip(self.segment_size().and_then(SegmentSize::new)) else {
+            let why = "cannot read the WAL position; the archive may refuse this promotion's .partial segment";
+            return Err(PgError::Misconfigured(why.to_owned()));
+        };
         self.files_quick(move |config| {
             let data_dir = &config.data_dir;
             let mark = || {

@@ -64,8 +64,8 @@ impl Postgres {
         .await
     }
 
-    pub(crate) async fn end_before_promotion(&self) -> Option<WalPoint> {
-        let deadline = Deadline::after(POSITION_TIMEOUT);
+    pub(crate) async fn end_of_data_within(&self, timeout: Duration) -> Option<WalPoint> {
+        let deadline = Deadline::after(timeout);
         deadline.limit(self.end_of_data(deadline)).await.flatten()
     }
 
@@ -76,7 +76,7 @@ impl Postgres {
         if files.is_empty() {
             return Ok(());
         }
-        let end = self.end_before_promotion().await;
+        let end = self.end_of_data_within(POSITION_TIMEOUT).await;
         self.files(move |config| {
             files.iter().try_for_each(|file| restore_history(file, end)).map_err(PgError::file(DOING, &config.data_dir))
         })
