@@ -110,9 +110,12 @@ impl PgBackRest {
         Ok(found)
     }
 
-    /// "Unknown" is not kept, and ends the earlier answer.
+    /// "Unknown" is not kept, and ends the earlier answer. That stays only if the time is used up, as by many other backups.
     async fn inspect(&self, repository: &Repository, label: &str, last: Option<Inspection>) -> BackupFiles {
-        let result = read_directory(repository, label, last).await;
+        let result = match (read_directory(repository, label, last.clone()).await, last) {
+            (Err(PgError::TimedOut(_)), Some(last)) => Ok(last),
+            (result, _) => result,
+        };
         let (key, kept) = (key(repository), result.as_ref().ok().cloned());
         self.inspections.with(|all| {
             let known = all.entry(key).or_default();
