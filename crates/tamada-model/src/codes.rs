@@ -505,7 +505,8 @@ codes! {
          commit](backup-checks.md#the-newest-commit-cannot-be-restored)."),
     BackupDamaged "backup-damaged" doctor(Event(EventKind::BackupDamaged), "critical",
         "The newest backup [cannot be restored](backup-checks.md#a-backup-cannot-be-restored), or has [pages with a \
-         wrong checksum](backup-checks.md#a-backup-has-damaged-pages)."),
+         wrong checksum](backup-checks.md#a-backup-has-damaged-pages). An older one that cannot be restored is a \
+         note."),
     ExpiryHeld "expiry-held" doctor(Event(EventKind::ExpiryHeld), "warning",
         "[No backup expires](backup-checks.md#the-expiry-is-held), so the repository grows."),
     RepositoryFilling "repository-filling" doctor(Event(EventKind::RepositoryFilling), "critical",

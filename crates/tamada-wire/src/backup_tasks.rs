@@ -95,6 +95,9 @@ pub struct Check {
     pub mixed_timelines: Vec<u32>,
     /// The newest backup cannot be restored, or has damaged pages.
     pub damaged: Option<String>,
+    /// An older backup cannot be restored.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lost_backup: Option<String>,
     /// Why an expiry could remove the cluster's last good backup.
     pub expiry_held: Option<String>,
     /// A directory has no room for two more full backups.

@@ -21,6 +21,8 @@ pub struct RepositoryCheck {
     /// The [`Catalog::mixed`] ones.
     pub mixed_timelines: Vec<Timeline>,
     pub damaged: Option<String>,
+    /// The [`Catalog::lost_backup`].
+    pub lost_backup: Option<String>,
     pub expiry_held: Option<String>,
     pub short_of_space: Option<String>,
     /// How many segments the check has listed.
@@ -86,6 +88,13 @@ impl Catalog {
         let own = self.own_lineage();
         let usable = self.backups.iter().rfind(|backup| backup.is_in(&own) && !self.restorability(backup).is_no());
         usable.or_else(|| self.last_own_backup())
+    }
+
+    /// Why one of the cluster's backups before the newest cannot be restored.
+    pub fn lost_backup(&self) -> Option<String> {
+        let own = self.own_lineage();
+        let older = self.backups.iter().rev().filter(|backup| backup.is_in(&own)).skip(1);
+        older.map(|backup| self.restorability(backup)).find(Restorability::is_no)?.problem()
     }
 
     /// Checks that a backup and unbroken WAL lead to `archived`. A gap after it does not count, because an asynchronous

@@ -115,8 +115,10 @@ impl Checker {
         let mut found = Vec::new();
         for repository in &repositories {
             let mut check = self.check(repository, Recheck::InTurn).await?;
-            let RepositoryCheck { unrestorable, foreign, damaged, expiry_held, short_of_space, .. } = &mut check;
-            for text in [unrestorable, foreign, damaged, expiry_held, short_of_space].into_iter().flatten() {
+            let RepositoryCheck { unrestorable, foreign, damaged, lost_backup, expiry_held, short_of_space, .. } =
+                &mut check;
+            for text in [unrestorable, foreign, damaged, lost_backup, expiry_held, short_of_space].into_iter().flatten()
+            {
                 *text = repository.about_repository(&text);
             }
             found.push(check);
@@ -217,6 +219,7 @@ impl State {
                 },
                 foreign: join(|it| it.foreign.as_deref(), before.foreign),
                 damaged: join(|it| it.damaged.as_deref(), before.damaged),
+                lost_backup: join(|it| it.lost_backup.as_deref(), before.lost_backup),
                 // After a recovery, the newest backup is an abandoned one until the first of the new history is done.
                 expiry_held: if awaits_first {
                     before.expiry_held
