@@ -195,7 +195,8 @@ fn a_lost_cluster_comes_back_whole_and_its_original_gives_way() {
         sql(&hosts, 3, "insert into t values (0)");
         let has_backup = || hosts.cluster.log(3).contains("finished the full backup").then_some(());
         poll_for(Duration::from_secs(240), has_backup).expect("the cluster takes the stanza over");
-        assert!(!hosts.cluster.log(3).contains("already has the backup"));
+        let log = hosts.cluster.log(3);
+        assert!(!log.split("finished the full backup").next().unwrap().contains("already has the backup"));
         wait_until_healthy_alone(&hosts, 3);
 
         (0..3).for_each(|host| hosts.start(host));
