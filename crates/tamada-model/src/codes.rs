@@ -503,7 +503,7 @@ codes! {
     NotRestorable "not-restorable" doctor(Event(EventKind::NotRestorable), "critical",
         "A repository [cannot restore the newest archived \
          commit](backup-checks.md#the-newest-commit-cannot-be-restored)."),
-    BackupDamaged "backup-damaged" doctor(Event(EventKind::BackupDamaged), "critical",
+    BackupDamaged "backup-damaged" doctor(Event(EventKind::BackupDamaged), "critical, note",
         "The newest backup [cannot be restored](backup-checks.md#a-backup-cannot-be-restored), or has [pages with a \
          wrong checksum](backup-checks.md#a-backup-has-damaged-pages). An older one that cannot be restored is a \
          note."),

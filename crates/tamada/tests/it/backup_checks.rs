@@ -109,6 +109,16 @@ fn each_repository_is_verified_expired_and_listed_without_the_other() {
     assert_eq!(damage(&cluster), [[false]; 2]);
     wait_for_events(&cluster, "expiry-resumed", 1);
 
+    let older = fs::canonicalize(cluster.base.join("offsite/backup/test/latest")).unwrap();
+    ctl(&cluster, &["backup", "--type", "incr"], 0, &[]);
+    wait_until_no_task_is_due(&cluster);
+    for name in ["backup.manifest", "backup.manifest.copy"] {
+        fs::write(older.join(name), "garbage").unwrap();
+    }
+    let note = "an older backup cannot be restored: repo2: the manifest of backup";
+    wait("doctor notes the older backup", || cluster.ctl(0, &["doctor"]).0.contains(note).then_some(()));
+    ctl(&cluster, &["backup"], 0, &[]);
+
     let bundle = cluster.base.join("offsite/backup/test/latest/bundle/1");
     fs::File::options().write(true).open(bundle).unwrap().set_len(9).unwrap();
     assert!(!ctl(&cluster, &["backups", "verify"], 1, &[": repo2: "]).contains("repo1: "));
