@@ -10,7 +10,7 @@ use std::path::Path;
 use std::time::Duration;
 use std::{fs, io};
 
-use tamada_model::{PostgresConfig, Probe, Role, SegmentSize, Timeline};
+use tamada_model::{Lsn, PostgresConfig, Probe, Role, SegmentSize, Timeline};
 use tamada_net::file::Replacement;
 use tamada_process::{child, table};
 
@@ -31,6 +31,8 @@ type Follower = (i32, String);
 pub(crate) struct MissingWal {
     /// Set when the upstream refuses the next WAL; cleared when the standby streams, stops or gets another upstream.
     refused: Option<Follower>,
+    /// The position of that WAL.
+    position: Lsn,
     /// Whether the flag exists, and under which postmaster that was established.
     flag: Option<(i32, bool)>,
 }
@@ -70,16 +72,17 @@ pub(crate) fn is_implied(restore_command: &str) -> bool {
 
 impl Postgres {
     /// Records that this upstream has removed the next WAL. Returns whether the repository has yet to answer.
-    pub(crate) async fn record_missing_wal(&self, primary_conninfo: &str) -> bool {
+    pub(crate) async fn record_missing_wal(&self, primary_conninfo: &str, position: Lsn) -> bool {
         let refused = self.postmaster().map(|postmaster| (postmaster.pid, primary_conninfo.to_owned()));
-        self.0.data.with(|data| data.missing_wal.refused = refused);
+        self.0.data.with(|data| (data.missing_wal.refused, data.missing_wal.position) = (refused, position));
         self.start_comparison();
         self.0.data.with(|data| data.local_wal.continuity == Continuity::BeingCompared)
             || self.update_flag().await == Some(true)
     }
 
-    pub(crate) fn needs_repository(&self) -> bool {
-        self.0.data.with(|data| data.missing_wal.refused.is_some())
+    /// The position from which the standby needs the repository, if it does.
+    pub(crate) fn refused_position(&self) -> Option<Lsn> {
+        self.0.data.with(|data| data.missing_wal.refused.as_ref().map(|_| data.missing_wal.position))
     }
 
     pub(crate) fn has_implied_command(&self) -> bool {
@@ -105,7 +108,7 @@ impl Postgres {
         if self.role().is_primary() {
             self.0.data.with(|data| data.local_wal.continuity = Continuity::Unchecked);
         }
-        if self.needs_repository() {
+        if self.refused_position().is_some() {
             self.start_comparison();
         }
         if self.flag_change().is_some() {

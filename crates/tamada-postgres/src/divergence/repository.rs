@@ -82,8 +82,10 @@ impl Postgres {
 
     async fn compare_until_answered(&self, command: &str) {
         let (mut state, mut found) = (Continuity::BeingCompared, Continuity::Unchecked);
-        while found == Continuity::Unchecked && self.needs_repository() {
-            match self.compare_end_of_wal(command).await {
+        while found == Continuity::Unchecked
+            && let Some(refused) = self.refused_position()
+        {
+            match self.compare_end_of_wal(command, refused).await {
                 Ok(CommonTimeline::Other(timeline)) => found = Continuity::Differs(timeline),
                 Ok(CommonTimeline::Same | CommonTimeline::Unknown) => found = Continuity::Trusted,
                 Err(error) => {
@@ -112,10 +114,11 @@ impl Postgres {
     }
 
     /// Compares the segment that recovery would fetch next, and that would replace the local one. `Unknown` if this
-    /// member has no WAL in it, or is a copy that is not consistent yet.
-    async fn compare_end_of_wal(&self, command: &str) -> Result<CommonTimeline, PgError> {
+    /// member has no WAL in it, or is a copy that is not consistent yet: `pg_control` then names a position of its source.
+    async fn compare_end_of_wal(&self, command: &str, refused: Lsn) -> Result<CommonTimeline, PgError> {
         let (local, _, history) = self.local_timelines(Deadline::after(TIMEOUT)).await?;
-        if local.written < local.lsn || self.known_segment_size()?.start_of(local.written) == local.written {
+        let last_segment = self.known_segment_size()?.start_of(local.written);
+        if local.written < local.lsn || last_segment == local.written || last_segment > refused {
             return Ok(CommonTimeline::Unknown);
         }
         let history = history.unwrap_or(Lineage::new([], local.timeline));

@@ -234,7 +234,7 @@ impl Postgres {
                 Ok(is_known) => (is_known.then(|| waiting(WalSource::Available)), true),
                 Err(PgError::Refused { sqlstate, message }) if sqlstate == UNDEFINED_FILE => {
                     // The repository has until the next check to deliver the WAL.
-                    if self.record_missing_wal(&recovering.primary_conninfo).await {
+                    if self.record_missing_wal(&recovering.primary_conninfo, recovering.position).await {
                         return;
                     }
                     let has_archive = recovering.has_archive || self.has_configured_archive();

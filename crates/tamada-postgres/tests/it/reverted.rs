@@ -97,9 +97,9 @@ async fn a_snapshot_that_has_written_past_the_fork_is_compared_with_the_reposito
     assert_eq!(compared(&a, &b).await.common_timeline, CommonTimeline::Other(Timeline::FIRST));
 }
 
+/// The rewind makes it need WAL up to the leader's current segment, which the repository does not have yet.
 #[tokio::test]
-#[ignore = "make test-all"]
-async fn a_former_primary_whose_wal_the_repository_confirms_is_rewound() {
+async fn a_former_primary_whose_wal_the_repository_confirms_is_rewound_and_catches_up_from_there() {
     let a = Node::primary_with("a", with_repository).await;
     let b = Node::standby_of(&a, "b").await;
     a.sql("CREATE TABLE t AS SELECT 1 AS i; CHECKPOINT").await;
@@ -111,6 +111,9 @@ async fn a_former_primary_whose_wal_the_repository_confirms_is_rewound() {
     assert_eq!(compared(&a, &b).await.common_timeline, CommonTimeline::Unknown);
     assert_eq!(a.run(rewind_from(&b)).await, JobEnd::Done);
     assert!(fs::read_to_string(a.dir().join("requests")).unwrap().starts_with("00000002"));
+    assert_eq!(a.run(start(b.upstream())).await, JobEnd::Done);
+    a.replays_all_of(&b).await;
+    assert_eq!(a.sql("SELECT count(*) FROM t WHERE to_regclass('late') IS NOT NULL").await.as_deref(), Some("1"));
 }
 
 #[tokio::test]
