@@ -15,13 +15,14 @@ impl Postgres {
     /// discarded, or the amount is unknown.
     pub(super) async fn measure_discarded_wal(&self, history: &Lineage) -> Option<Discarded> {
         let WalPoint { timeline, lsn: to } = self.end_of_data(Deadline::after(CONTROL_TIMEOUT)).await?;
-        let from = history.switch_point(timeline).filter(|from| *from < to)?;
         // A different timeline with the same ID says nothing about the local one.
-        if self.local_history(timeline).await?.collision_with(history).is_some() {
-            return None;
-        }
-        let transactions = waldump::commits(self, timeline, from).await;
-        Some(Discarded { timeline, from, to, transactions })
+        let own = self.local_history(timeline).await.filter(|own| own.collision_with(history).is_none())?;
+        // After two losses, the source has abandoned the whole local timeline.
+        let (ours, theirs) = own.common_spans(history).last().filter(|(_, theirs)| theirs.child.is_some())?;
+        let from = Some(ours.end.min(theirs.end)).filter(|from| *from < to)?;
+        let is_on_one_timeline = own.span(timeline)?.start() <= from || ours.timeline == timeline;
+        let transactions = if is_on_one_timeline { waldump::commits(self, timeline, from).await } else { None };
+        Some(Discarded { timeline: ours.timeline, from, to, transactions })
     }
 
     pub(super) fn report_discarded_wal(&self, discarded: Option<Discarded>) {

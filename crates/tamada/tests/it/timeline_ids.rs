@@ -82,6 +82,7 @@ fn two_losses(b_archives: bool) {
 
     cluster.start(B);
     wait("b follows a", || rows(&cluster, B).filter(|rows| rows == "{1,3}"));
+    wait("the loss is counted", || cluster.get(A, "/history").filter(|(_, body)| body.contains("; lost ")));
 }
 
 #[test]
