@@ -23,6 +23,8 @@ pub struct RepositoryCheck {
     pub damaged: Option<String>,
     /// The [`Catalog::lost_backup`].
     pub lost_backup: Option<String>,
+    /// The [`Catalog::useless_fulls`].
+    pub useless_fulls: usize,
     pub expiry_held: Option<String>,
     pub short_of_space: Option<String>,
     /// How many segments the check has listed.
@@ -95,6 +97,12 @@ impl Catalog {
         let own = self.own_lineage();
         let older = self.backups.iter().rev().filter(|backup| backup.is_in(&own)).skip(1);
         older.map(|backup| self.restorability(backup)).find(Restorability::is_no)?.problem()
+    }
+
+    /// How many full backups that cannot be restored would push an older, good one out of the retention.
+    pub fn useless_fulls(&self) -> usize {
+        let answers = self.backups.iter().filter(|backup| backup.kind == "full").map(|it| self.restorability(it));
+        answers.skip_while(Restorability::is_no).filter(Restorability::is_no).count()
     }
 
     /// Checks that a backup and unbroken WAL lead to `archived`. A gap after it does not count, because an asynchronous

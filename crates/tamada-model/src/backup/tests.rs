@@ -488,7 +488,7 @@ fn nothing_relies_on_a_backup_that_cannot_be_restored() {
         assert_eq!(newest.plan_clone(newest.system_id, &history(&[], 1), lsn(10, 0)).unwrap().backup, "A");
         assert_eq!(newest.check_reach(lsn(10, 0)), Ok(()));
         assert_eq!(newest.expiry_hold().unwrap(), "backup B cannot be restored, and A is the last good one");
-        assert_eq!(newest.lost_backup(), None);
+        assert_eq!((newest.lost_backup(), newest.useless_fulls()), (None, 1));
 
         let mut damaged = newest.clone();
         damaged.backups[0].is_damaged = true;
@@ -503,6 +503,7 @@ fn nothing_relies_on_a_backup_that_cannot_be_restored() {
         let oldest = with_files(plain(), 0, files);
         assert!(matches!(oldest.cover(&at(4, 0), None, time(60, 0)), Err(Uncovered::Unrestorable(_))));
         check(&oldest, at_name(), "B on 1,");
+        assert_eq!(oldest.useless_fulls(), 0);
         assert_eq!(oldest.lost_backup(), oldest.restorability(&oldest.backups[0]).problem());
         assert_eq!((ranges(&oldest).concat().as_str(), oldest.expiry_hold()), ("1: B to 0/9000900", None));
     }

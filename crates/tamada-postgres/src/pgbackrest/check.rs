@@ -76,6 +76,7 @@ impl PgBackRest {
         check.foreign_timelines = catalog.foreign_timelines().into_iter().collect();
         (check.abandoned_timelines, check.mixed_timelines) = (catalog.abandoned_timelines(), catalog.mixed.clone());
         (check.expiry_held, check.lost_backup) = (catalog.expiry_hold(), catalog.lost_backup());
+        check.useless_fulls = catalog.useless_fulls();
 
         let archived = primary.archived(catalog.segment_size);
         let minimal_wal = minimal_wal.filter(|point| primary.history.passes_through(*point));

@@ -262,7 +262,7 @@ impl Work {
             match check.expiry_held.or(check.unrestorable) {
                 Some(why) if check.is_incomplete => return Err(PgError::Misconfigured(why)),
                 Some(why) => tracing::warn!("no backup expires, because {}", repository.about_repository(why)),
-                None => repository.expire_backups(&self.context.postgres, &self.cancel).await?,
+                None => repository.expire_backups(check.useless_fulls, &self.context.postgres, &self.cancel).await?,
             }
         }
         Ok(End::Finished(self.outcome(None)))

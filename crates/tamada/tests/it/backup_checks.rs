@@ -109,21 +109,33 @@ fn each_repository_is_verified_expired_and_listed_without_the_other() {
     assert_eq!(damage(&cluster), [[false]; 2]);
     wait_for_events(&cluster, "expiry-resumed", 1);
 
-    let older = fs::canonicalize(cluster.base.join("offsite/backup/test/latest")).unwrap();
-    ctl(&cluster, &["backup", "--type", "incr"], 0, &[]);
-    wait_until_no_task_is_due(&cluster);
-    for name in ["backup.manifest", "backup.manifest.copy"] {
-        fs::write(older.join(name), "garbage").unwrap();
-    }
-    let note = "an older backup cannot be restored: repo2: the manifest of backup";
-    wait("doctor notes the older backup", || cluster.ctl(0, &["doctor"]).0.contains(note).then_some(()));
-    ctl(&cluster, &["backup"], 0, &[]);
-
     let bundle = cluster.base.join("offsite/backup/test/latest/bundle/1");
     fs::File::options().write(true).open(bundle).unwrap().set_len(9).unwrap();
     assert!(!ctl(&cluster, &["backups", "verify"], 1, &[": repo2: "]).contains("repo1: "));
     fs::rename(pgbackrest::repository(&cluster), cluster.base.join("unmounted")).unwrap();
     ctl(&cluster, &["backups"], 1, &["stanza test, repo2", "Cannot read repo1: it has no stanza"]);
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn a_full_backup_that_cannot_be_restored_does_not_count_for_the_retention() {
+    let cluster = with_two_repositories();
+    let file = pgbackrest::config(&cluster, 0);
+    let keeps_two = fs::read_to_string(&file).unwrap().replace("repo2-retention-full=1", "repo2-retention-full=2");
+    fs::write(&file, keeps_two).unwrap();
+    let back_up = || {
+        ctl(&cluster, &["backup"], 0, &[]);
+        wait_until_no_task_is_due(&cluster);
+        damage(&cluster).map(|backups| backups.len())
+    };
+    back_up();
+    cluster.sql(0, "create database \"two\nlines\"").unwrap();
+    back_up();
+    cluster.sql(0, "drop database \"two\nlines\"").unwrap();
+    assert_eq!(back_up(), [2, 3]);
+    ctl(&cluster, &["doctor"], 0, &["an older backup cannot be restored: repo2: the manifest of backup"]);
+    assert_eq!(back_up(), [1, 3]);
+    assert_eq!(back_up(), [1, 2]);
 }
 
 #[test]

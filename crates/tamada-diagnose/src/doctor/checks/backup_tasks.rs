@@ -21,10 +21,7 @@ pub fn backups(input: &Input<'_>, findings: &mut Findings) -> String {
         findings.add(status, problem.code(), message).hint(problem.remedy(&tasks, input.scope));
     }
     if let Some(why) = tasks.check.as_ref().and_then(|check| check.lost_backup.as_ref()) {
-        let hint = format!(
-            "it counts for the retention until it expires; to see what is left: tamadactl backups {}",
-            input.scope
-        );
+        let hint = format!("to see what can be restored: tamadactl backups {}", input.scope);
         findings
             .add(Status::Note, Code::BackupDamaged, format!("an older backup cannot be restored: {why}"))
             .hint(hint);
