@@ -56,7 +56,7 @@ fn by_operator(view: &View<'_>) -> String {
         Some(Stuck::WalRemoved { has_archive: false, .. } | Stuck::CannotRecover { .. }) => manual,
         None if view.has_unfinished_rewind() => manual,
         None if retries => format!(
-            "correct what pg_rewind reports; the agent keeps trying. Or, to discard the commits that only it has, {manual}"
+            "correct the error of the rewind; the agent keeps trying. Or, to discard the commits that only it has, {manual}"
         ),
         Some(Stuck::Diverged { .. }) | None => format!("to discard the commits that only it has, {manual}"),
     }
