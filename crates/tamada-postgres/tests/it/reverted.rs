@@ -111,8 +111,8 @@ async fn a_former_primary_whose_wal_the_repository_confirms_is_rewound_and_catch
     assert_eq!(compared(&a, &b).await.common_timeline, CommonTimeline::Unknown);
     assert_eq!(a.run(rewind_from(&b)).await, JobEnd::Done);
     assert!(fs::read_to_string(a.dir().join("requests")).unwrap().starts_with("00000002"));
-    assert_eq!(a.run(start(b.upstream())).await, JobEnd::Done);
-    a.replays_all_of(&b).await;
+    // The probes notice that the start needs the repository.
+    assert_eq!(tokio::join!(a.run(start(b.upstream())), a.replays_all_of(&b)).0, JobEnd::Done);
     assert_eq!(a.sql("SELECT count(*) FROM t WHERE to_regclass('late') IS NOT NULL").await.as_deref(), Some("1"));
 }
 

@@ -133,7 +133,7 @@ fn a_full_backup_that_cannot_be_restored_does_not_count_for_the_retention() {
     back_up();
     cluster.sql(0, "drop database \"two\nlines\"").unwrap();
     assert_eq!(back_up(), [2, 3]);
-    ctl(&cluster, &["doctor"], 0, &["an older backup cannot be restored: repo2: the manifest of backup"]);
+    ctl(&cluster, &["doctor"], 1, &["an older backup cannot be restored: repo1: the manifest of backup"]);
     assert_eq!(back_up(), [1, 3]);
     assert_eq!(back_up(), [1, 2]);
 }
