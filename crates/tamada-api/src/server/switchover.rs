@@ -14,7 +14,7 @@ use tamada_model::citus;
 use tamada_model::document::{boolean, scalar_text, truthy};
 use tamada_model::{
     Action, CandidateLimits, CandidateRule, Cluster, Document, FailoverKind, FailoverRequest, Member, MemberName, Mono,
-    Obstacle, PeerResponse, Reply, ReplyBody, Report, Request, Site, WalBytes, Wall,
+    Obstacle, PeerResponse, Reply, ReplyBody, Report, Request, Site, Wait, WalBytes, Wall,
 };
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -51,16 +51,15 @@ impl<D: AgentHandle> Server<D> {
         let cluster = report.cluster.clone().filter(|_| report.is_fresh(self.agent.now().mono));
         // The request cannot be checked without a recent view of the cluster.
         let cluster = cluster.ok_or(ApiResponse::ErrorPage(StatusCode::SERVICE_UNAVAILABLE))?;
-        if let Some(blocker) = cluster.blocker(Action::Switchover).filter(|_| kind == FailoverKind::Switchover) {
-            let refusal = ApiResponse::text(StatusCode::PRECONDITION_FAILED, blocker.ongoing.text());
-            return Err(ApiResponse::WithWarnings(Box::new(refusal), vec![blocker.to_string()]));
-        }
+        check_operations(kind, &cluster)?;
         if let Some(Err(obstacle)) = request.site.as_ref().map(|site| cluster.check_switchover_to(site)) {
             let refusal = format!("switchover is not possible: {obstacle}");
             return Err(ApiResponse::text(StatusCode::PRECONDITION_FAILED, refusal));
         }
         if immediate {
             self.check_feasible(kind, &request, &report, &cluster).await?;
+            // One may have begun while a slow candidate was awaited.
+            check_operations(kind, self.agent.report().cluster.as_ref().unwrap_or(&cluster))?;
         }
         // A failover does not wait for the Citus coordinator.
         let group = self.agent.citus().filter(|_| kind == FailoverKind::Switchover).map(|citus| citus.group.into());
@@ -127,7 +126,12 @@ impl<D: AgentHandle> Server<D> {
         let candidates = candidates(kind, request, report, cluster).map_err(|text| {
             ApiResponse::WithWarnings(Box::new(impossible(text)), unlisted(request, report, cluster))
         })?;
-        let mut requests = self.agent.client().poll_peers(&candidates, PEER_TIMEOUT);
+        // A switchover is not urgent, so it gives a busy host as long as the leader does afterwards.
+        let timeout = match kind {
+            FailoverKind::Switchover => Wait::Reconnect.fixed_limit(),
+            FailoverKind::ManualFailover => PEER_TIMEOUT,
+        };
+        let mut requests = self.agent.client().poll_peers(&candidates, timeout);
         let mut responses = BTreeMap::new();
         while let Some((name, response)) = requests.next().await {
             match CandidateRule::new(cluster).obstacle_in_response(Some(&response)) {
@@ -140,6 +144,15 @@ impl<D: AgentHandle> Server<D> {
         let refusal = format!("{} is not possible: no good candidates have been found", kind.short_name());
         Err(ApiResponse::WithWarnings(Box::new(impossible(refusal)), reasons(request, report, cluster, &responses)))
     }
+}
+
+/// Refuses a switchover during an operation that rules it out.
+fn check_operations(kind: FailoverKind, cluster: &Cluster) -> Result<(), ApiResponse> {
+    let Some(blocker) = cluster.blocker(Action::Switchover).filter(|_| kind == FailoverKind::Switchover) else {
+        return Ok(());
+    };
+    let refusal = ApiResponse::text(StatusCode::PRECONDITION_FAILED, blocker.ongoing.text());
+    Err(ApiResponse::WithWarnings(Box::new(refusal), vec![blocker.to_string()]))
 }
 
 #[derive(Clone, PartialEq, Debug, Default)]
