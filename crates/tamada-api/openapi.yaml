@@ -516,6 +516,10 @@ paths:
           in: query
           description: Try the logins and archiving now, instead of reusing results for up to 15 minutes
           schema: {type: boolean, default: false}
+        - name: slow
+          in: query
+          description: Unless `fresh` is set, wait 6 s instead of 2 s for each source, and repeat the trials that gave no verdict
+          schema: {type: boolean, default: false}
       security: [{}, {password: []}, {certificate: []}]
       responses:
         "200":

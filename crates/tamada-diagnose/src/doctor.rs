@@ -7,6 +7,7 @@ mod finding;
 mod observe;
 mod redundancy;
 mod settle;
+mod slow;
 
 use std::time::Duration;
 

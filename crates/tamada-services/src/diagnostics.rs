@@ -48,7 +48,8 @@ pub use routing::ProblemSource;
 
 /// For each other member, and for PostgreSQL. With the timeout of the host's files, a response takes at most 4 s.
 const TIMEOUT: Duration = Duration::from_secs(2);
-const TIMED_OUT: &str = "no response within 2 s";
+/// The same for [`Inquiry::SlowDiagnostics`].
+const SLOW_TIMEOUT: Duration = Duration::from_secs(6);
 /// A result is reused for this long, so that a loop of requests cannot keep PostgreSQL and the other members busy.
 const REUSE: Duration = Duration::from_secs(1);
 const REUSE_STABLE: Duration = Duration::from_secs(5 * 60);
@@ -120,13 +121,13 @@ impl Collector {
             Inquiry::Settings => return json!(settings(&layers, report)),
             Inquiry::Equivalence => return json!(self.equivalence.get(true).await),
             Inquiry::Diagnostics => false,
-            Inquiry::FullDiagnostics | Inquiry::FreshDiagnostics => true,
+            Inquiry::FullDiagnostics | Inquiry::FreshDiagnostics | Inquiry::SlowDiagnostics => true,
         };
         let fresh = inquiry == Inquiry::FreshDiagnostics;
         let restricted = async {
             match may_write {
                 true => {
-                    let trials = self.trials.results(&self.postgres, &layers, report, fresh);
+                    let trials = self.trials.results(&self.postgres, &layers, report, inquiry);
                     let bypasses = routing::bypasses(&self.postgres, &layers.checked, report, None);
                     let (hba_rules, bypasses, trials) = tokio::join!(self.hba_rules(inquiry), bypasses, trials);
                     Some(exposure::restricted(
@@ -141,13 +142,20 @@ impl Collector {
                 false => None,
             }
         };
+        let collected = async {
+            let collect = Box::pin(self.collect(&layers, report, inquiry));
+            match inquiry == Inquiry::SlowDiagnostics {
+                // A request that shared this collection would miss its own deadline.
+                true => collect.await,
+                false => self.last.get(|_| if fresh { Duration::ZERO } else { REUSE }, collect).await,
+            }
+        };
         let ((problems, poolers), login, equivalence, restricted, mut collected) = tokio::join!(
             self.consoles.inspect(inquiry, report),
             self.postgres.login_obstacle(fresh),
             self.equivalence.get(fresh),
             restricted,
-            self.last
-                .get(|_| if fresh { Duration::ZERO } else { REUSE }, Box::pin(self.collect(&layers, report, inquiry)))
+            collected
         );
         collected.login = login.map(|(obstacle, detail)| LoginProblem { obstacle, detail });
         collected.equivalence = Some(equivalence);
@@ -171,7 +179,7 @@ impl Collector {
         let preconditions = self.preconditions.read(&layers.checked, inquiry == Inquiry::FreshDiagnostics);
         let routing = routing::collect(&self.problems, &layers.checked, report);
         let (peers, (server, mut host), routing, preconditions) =
-            tokio::join!(peers, self.local(), routing, preconditions);
+            tokio::join!(peers, self.local(inquiry), routing, preconditions);
         if let Ok(host) = &mut host {
             self.add_growth(host, server.as_ref().ok(), report).await;
         }
@@ -217,22 +225,24 @@ impl Collector {
     async fn hba_rules(&self, inquiry: Inquiry) -> Result<Vec<HbaRule>, String> {
         let text = self.postgres.hba().text().await;
         let reuse = |(then, rules): &ReadRules| stable_for(inquiry, rules.is_ok() && text.is_some() && *then == text);
-        self.hba_rules.get(reuse, async { (text.clone(), self.in_turn(self.postgres.hba_rules()).await) }).await.1
+        let read = async { (text.clone(), self.in_turn(inquiry, self.postgres.hba_rules()).await) };
+        self.hba_rules.get(reuse, read).await.1
     }
 
     /// What this member's PostgreSQL and its host's files show.
-    pub async fn local(&self) -> (Result<Server, String>, Result<Host, String>) {
+    pub async fn local(&self, inquiry: Inquiry) -> (Result<Server, String>, Result<Host, String>) {
         let layers = self.layers.borrow().clone();
-        let upkeep = self.in_turn(self.postgres.upkeep()).await;
+        let upkeep = self.in_turn(inquiry, self.postgres.upkeep()).await;
         let tls_files = upkeep.as_ref().map(|upkeep| upkeep.tls_files.clone()).unwrap_or_default();
         let events = self.events.borrow().clone();
-        (upkeep.map(|upkeep| with_gaps(upkeep.server, &events)), self.host.inspect(layers, tls_files).await)
+        let host = self.host.inspect(layers, tls_files, timeout_of(inquiry)).await;
+        (upkeep.map(|upkeep| with_gaps(upkeep.server, &events)), host)
     }
 
-    async fn in_turn<T>(&self, query: impl Future<Output = Result<T, PgError>>) -> Result<T, String> {
+    async fn in_turn<T>(&self, inquiry: Inquiry, query: impl Future<Output = Result<T, PgError>>) -> Result<T, String> {
         // A slow query must not use up the time of the next.
         let _turn = timeout(TIMEOUT / 10, self.session.lock()).await;
-        timeout(TIMEOUT, query).await.map_err(|_| TIMED_OUT.to_owned())?.map_err(|error| error.to_string())
+        in_time(inquiry, query).await
     }
 
     /// Connects as this member would in a leader race, and as a replica of that member would. While
@@ -243,16 +253,13 @@ impl Collector {
         let recently = self.responded.lock().await.get(&url).copied().filter(|at| now.since(*at) < reuse);
         let rest = async {
             match &member.api_url {
-                Some(url) => self.client.get(url, TIMEOUT).await.err().map(|error| error.to_string()),
+                Some(url) => self.client.get(url, timeout_of(inquiry)).await.err().map(|error| error.to_string()),
                 None => Some("it publishes no api_url".to_owned()),
             }
         };
         let postgres = async {
             let address = member.address().filter(|_| member.is_running())?;
-            match timeout(TIMEOUT, TcpStream::connect(address)).await {
-                Ok(connected) => connected.err().map(|error| error.to_string()),
-                Err(_) => Some(TIMED_OUT.to_owned()),
-            }
+            in_time(inquiry, TcpStream::connect(address)).await.err()
         };
         let (rest_error, postgres_error) = match recently {
             None => tokio::join!(rest, postgres),
@@ -281,9 +288,20 @@ pub fn services(runner: &Runner) -> Vec<ServiceStatus> {
     statuses.collect()
 }
 
+fn timeout_of(inquiry: Inquiry) -> Duration {
+    if inquiry == Inquiry::SlowDiagnostics { SLOW_TIMEOUT } else { TIMEOUT }
+}
+
+async fn in_time<T>(inquiry: Inquiry, work: impl Future<Output = Result<T, impl ToString>>) -> Result<T, String> {
+    let limit = timeout_of(inquiry);
+    let result = timeout(limit, work).await.map_err(|_| format!("no response within {} s", limit.as_secs()))?;
+    result.map_err(|error| error.to_string())
+}
+
 /// For how long the checks that repeat themselves reuse a fact that costs a TLS handshake and rarely changes.
 fn stable_for(inquiry: Inquiry, is_usable: bool) -> Duration {
-    if inquiry == Inquiry::FullDiagnostics && is_usable { REUSE_STABLE } else { Duration::ZERO }
+    let may_reuse = matches!(inquiry, Inquiry::FullDiagnostics | Inquiry::SlowDiagnostics);
+    if may_reuse && is_usable { REUSE_STABLE } else { Duration::ZERO }
 }
 
 fn with_gaps(mut server: Server, events: &EventList) -> Server {

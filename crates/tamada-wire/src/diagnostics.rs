@@ -405,6 +405,13 @@ pub struct Trials {
     pub hba_needs_reload: bool,
 }
 
+impl Trials {
+    pub fn lack_a_verdict(&self) -> bool {
+        let mut all = self.logins.iter().map(|login| &login.trial).chain([&self.archiving]);
+        all.any(|trial| trial.verdict == Verdict::Unknown)
+    }
+}
+
 /// A login to the PostgreSQL of `member`.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Login {

@@ -36,6 +36,8 @@ pub enum Inquiry {
     FullDiagnostics,
     /// The same, without reusing earlier results.
     FreshDiagnostics,
+    /// The full diagnostics with longer timeouts, for a host that was too busy for the usual ones.
+    SlowDiagnostics,
     /// The effective configuration.
     Settings,
     /// A new comparison of the host with what the databases use.

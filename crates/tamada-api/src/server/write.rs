@@ -65,10 +65,8 @@ impl<D: AgentHandle> Server<D> {
             }
             Write::Upgrade => return self.upgrade(&body::read(request, Presence::Required).await?).await,
             Write::Pitr => return self.pitr(&body::read(request, Presence::Required).await?).await,
-            Write::Inquire(Inquiry::FullDiagnostics)
-                if Query::parse(request.uri().query()).get("fresh") == Some("true") =>
-            {
-                return Ok(self.inquire(Inquiry::FreshDiagnostics).await);
+            Write::Inquire(Inquiry::FullDiagnostics) => {
+                return Ok(self.inquire(diagnostics_inquiry(&Query::parse(request.uri().query()))).await);
             }
             Write::Inquire(inquiry) => return Ok(self.inquire(inquiry).await),
             Write::MergeEvents => return Ok(self.merge_events(body::read(request, Presence::Required).await?).await),
@@ -217,6 +215,14 @@ fn seconds(value: &Value) -> Result<u64, ApiResponse> {
 fn reinitialize(fields: &Document) -> Reinitialize {
     let on = |key: &str| fields.get(key).and_then(boolean).unwrap_or(false);
     Reinitialize { force: on("force"), from_leader: on("from_leader") || on("from-leader") }
+}
+
+fn diagnostics_inquiry(query: &Query) -> Inquiry {
+    match ["fresh", "slow"].map(|name| query.get(name) == Some("true")) {
+        [true, _] => Inquiry::FreshDiagnostics,
+        [false, true] => Inquiry::SlowDiagnostics,
+        [false, false] => Inquiry::FullDiagnostics,
+    }
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! Gathers what the checks need. The DCS nodes and the members are queried concurrently, and no request is repeated, so
-//! any number of silent hosts delays the result by a few seconds only.
+//! Gathers what the checks need. The DCS nodes and the members are queried concurrently, and none that is silent is asked
+//! again, so any number of silent hosts delays the result by a few seconds only.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -23,6 +23,7 @@ use tamada_wire::diagnostics::{DIAGNOSTICS_PATH, Diagnostics};
 use tamada_wire::rest::{MemberStatus, MemberWhy, WhyDocument, parse_peer_status};
 use tokio::net::TcpStream;
 
+use super::slow::was_too_busy;
 use crate::dcs_kind::DcsKind;
 use crate::store::{NodeStatuses, Outage};
 use crate::why::ask_for_members;
@@ -32,6 +33,8 @@ const DCS_TIMEOUT: Duration = Duration::from_secs(4);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 /// A member waits up to 4 s for its peers, PostgreSQL and its disks, and meanwhile up to 5 s for its trials.
 const DIAGNOSTICS_TIMEOUT: Duration = Duration::from_secs(8);
+/// A busy member waits 6 s for PostgreSQL, and then as long for its disks.
+const SLOW_DIAGNOSTICS_TIMEOUT: Duration = Duration::from_secs(15);
 const FILE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The repository may be an object store far away. Only members that respond are asked for it.
 const BACKUPS_TIMEOUT: Duration = Duration::from_secs(10);
@@ -276,7 +279,16 @@ async fn cluster_facts(
 ) -> ClusterFacts {
     let (settings, adjustments) = tamada_config::dynamic::shared_settings(&named.config_in_force(), dcs.name());
     let members = named.cluster.members.iter().map(|(name, key)| member(client, name, key, age, known.get(name)));
-    let members = join_all(members).await;
+    let mut members = join_all(members).await;
+    let again = members.iter().map(async |member| match was_too_busy(member, &members) {
+        true => diagnose(client, &member.name, &member.key, "slow=true", SLOW_DIAGNOSTICS_TIMEOUT).await.ok(),
+        false => None,
+    });
+    for (diagnosed, member) in join_all(again).await.into_iter().zip(&mut members) {
+        if let Some(diagnosed) = diagnosed {
+            member.diagnostics = Ok(diagnosed);
+        }
+    }
     ClusterFacts { keys: named.cluster, settings, adjustments, members }
 }
 
@@ -290,7 +302,7 @@ async fn member(
     let client = &client.session();
     let (facts, responds) = member_status(client, name, key).await;
     let diagnostics = match responds {
-        true => diagnose(client, name, key, age).await,
+        true => diagnose(client, name, key, &format!("fresh={}", age == TrialAge::Fresh), DIAGNOSTICS_TIMEOUT).await,
         false => Err("its REST API does not respond".to_owned()),
     };
     let may_write = diagnostics.as_ref().is_ok_and(|diagnosed| diagnosed.facts.restricted.is_some());
@@ -351,13 +363,19 @@ pub fn elapsed(earlier: Wall, later: Wall) -> Duration {
 }
 
 /// `POST` also returns the restricted facts. A caller that may not write gets the rest with `GET`.
-async fn diagnose(client: &Client, name: &MemberName, key: &Member, age: TrialAge) -> Result<Diagnosed, String> {
-    let path = format!("{DIAGNOSTICS_PATH}?fresh={}", age == TrialAge::Fresh);
+async fn diagnose(
+    client: &Client,
+    name: &MemberName,
+    key: &Member,
+    query: &str,
+    timeout: Duration,
+) -> Result<Diagnosed, String> {
+    let path = format!("{DIAGNOSTICS_PATH}?{query}");
     let mut requested_at = tamada_net::clock::now().wall;
-    let mut response = send(client, key, Method::POST, &path, DIAGNOSTICS_TIMEOUT).await?;
+    let mut response = send(client, key, Method::POST, &path, timeout).await?;
     if matches!(response.status, 401 | 403) {
         requested_at = tamada_net::clock::now().wall;
-        response = send(client, key, Method::GET, DIAGNOSTICS_PATH, DIAGNOSTICS_TIMEOUT).await?;
+        response = send(client, key, Method::GET, DIAGNOSTICS_PATH, timeout).await?;
     }
     let answered_at = tamada_net::clock::now().wall;
     let facts = serde_json::from_slice(&response.body).and_then(serde_json::from_value::<Diagnostics>).ok();

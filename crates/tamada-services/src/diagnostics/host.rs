@@ -18,8 +18,6 @@ use tokio::sync::Mutex;
 use super::DebianClusters;
 use super::volumes::volumes;
 
-const TIMEOUT: Duration = Duration::from_secs(2);
-
 /// A volume that hangs keeps the thread that reads it, so there is only one such thread.
 pub struct Inspector {
     turn: Arc<Mutex<()>>,
@@ -32,7 +30,12 @@ impl Inspector {
     }
 
     /// `postgres_files` are PostgreSQL's certificate files, by parameter.
-    pub async fn inspect(&self, layers: Arc<Layers>, postgres_files: Vec<(String, PathBuf)>) -> Result<Host, String> {
+    pub async fn inspect(
+        &self,
+        layers: Arc<Layers>,
+        postgres_files: Vec<(String, PathBuf)>,
+        timeout: Duration,
+    ) -> Result<Host, String> {
         let inspect = async {
             let (turn, debian_clusters) = (self.turn.clone().lock_owned().await, self.debian_clusters);
             let read = tokio::task::spawn_blocking(move || {
@@ -51,8 +54,8 @@ impl Inspector {
             });
             read.await.map_err(|error| error.to_string())
         };
-        let timed_out = |_| Err(format!("a file system did not respond within {} s", TIMEOUT.as_secs()));
-        tokio::time::timeout(TIMEOUT, inspect).await.unwrap_or_else(timed_out)
+        let timed_out = |_| Err(format!("a file system did not respond within {} s", timeout.as_secs()));
+        tokio::time::timeout(timeout, inspect).await.unwrap_or_else(timed_out)
     }
 }
 

@@ -43,7 +43,11 @@ impl Consoles {
         let reuse = |(problems, _): &Inspected| match inquiry {
             Inquiry::FreshDiagnostics => Duration::ZERO,
             Inquiry::FullDiagnostics if report.lease_until.is_none() && problems.is_empty() => REUSE_ON_REPLICA,
-            Inquiry::FullDiagnostics | Inquiry::Diagnostics | Inquiry::Settings | Inquiry::Equivalence => REUSE,
+            Inquiry::FullDiagnostics
+            | Inquiry::SlowDiagnostics
+            | Inquiry::Diagnostics
+            | Inquiry::Settings
+            | Inquiry::Equivalence => REUSE,
         };
         self.last.get(reuse, Box::pin(crate::pgbouncer::diagnose(&self.pgbouncers))).await
     }

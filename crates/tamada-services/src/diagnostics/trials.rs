@@ -4,6 +4,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use tamada_api::server::Inquiry;
 use tamada_config::Layers;
 use tamada_model::Report;
 use tamada_postgres::{ArchiveTrial, PgError, Postgres};
@@ -42,13 +43,21 @@ struct Round {
 pub struct Runner(Cache<Round>);
 
 impl Runner {
-    /// Requests that arrive during a round share it. Unless `fresh`, so do later ones, while the configuration and the
-    /// running members are the same.
-    pub async fn results(&self, postgres: &Postgres, layers: &Arc<Layers>, report: &Report, fresh: bool) -> Trials {
+    /// Requests that arrive during a round share it. So do later ones, while the configuration and the running members
+    /// are the same, unless they ask for new results.
+    pub async fn results(
+        &self,
+        postgres: &Postgres,
+        layers: &Arc<Layers>,
+        report: &Report,
+        inquiry: Inquiry,
+    ) -> Trials {
         let upstreams = upstreams(report);
         let reuse = |round: &Round| {
             let is_unchanged = round.upstreams == upstreams && round.layers.ptr_eq(&Arc::downgrade(layers));
-            if is_unchanged && !fresh { reuse_time(&round.trials) } else { Duration::ZERO }
+            let is_repeated = inquiry == Inquiry::FreshDiagnostics
+                || inquiry == Inquiry::SlowDiagnostics && round.trials.lack_a_verdict();
+            if is_unchanged && !is_repeated { reuse_time(&round.trials) } else { Duration::ZERO }
         };
         let round = async {
             let trials = run(postgres, report, &upstreams, layers.checked.postgres.use_pg_rewind).await;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_api::metrics::{Kind, Page};
+use tamada_api::server::Inquiry;
 use tamada_model::Mono;
 use tamada_wire::diagnostics::Certificate;
 
@@ -18,7 +19,9 @@ pub struct Certificates(Sampled<Vec<Certificate>>);
 
 impl Certificates {
     pub fn refresh(&self, diagnostics: Arc<Collector>) {
-        let read = async move { diagnostics.local().await.1.map(|host| host.certificates).unwrap_or_default() };
+        let read = async move {
+            diagnostics.local(Inquiry::Diagnostics).await.1.map(|host| host.certificates).unwrap_or_default()
+        };
         self.0.refresh(REUSE, read);
     }
 

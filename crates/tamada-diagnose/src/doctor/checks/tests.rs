@@ -415,6 +415,29 @@ fn a_lost_host_is_not_reported_again_for_each_link() {
 }
 
 #[test]
+fn a_member_is_asked_again_only_after_a_timeout_that_no_hang_explains() {
+    let asked_again = |seconds: i64, change: fn(&mut Case)| {
+        let mut case = Case::healthy();
+        case.diagnosed(0).facts.sent_at = at(seconds);
+        change(&mut case);
+        let members = &case.cluster().members;
+        Vec::from_iter(members.iter().map(|member| crate::doctor::slow::was_too_busy(member, members)))
+    };
+    fn lose_server(case: &mut Case) {
+        case.diagnosed(0).facts.server = Err("no response".to_owned());
+    }
+    assert_eq!(asked_again(2, lose_server), [true, false, false]);
+    assert!(asked_again(2, |case| case.diagnosed(0).facts.peers[1].rest_error = Some(String::new()))[0]);
+    assert!(!asked_again(1, lose_server)[0], "an error without a wait");
+    assert!(!asked_again(5, |_| {})[0], "slow, but complete");
+    let beside_a_silent_host = |case: &mut Case| {
+        lose_server(case);
+        case.cluster().members[2].status = PeerResponse::Unreachable { error: String::new() };
+    };
+    assert!(!asked_again(2, beside_a_silent_host)[0]);
+}
+
+#[test]
 fn only_the_findings_under_a_new_leader_are_waited_out() {
     for (seconds, in_recovery, expected) in [(1, true, true), (60, true, false), (1, false, false)] {
         let (mut case, code, seconds) = (Case::healthy(), "promoting".to_owned().into(), Some(seconds));

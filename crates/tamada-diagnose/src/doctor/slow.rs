@@ -1,0 +1,27 @@
+//! Tells a busy host from one that hangs. Both miss timeouts, but only the first is worth a second, longer wait.
+
+use std::time::Duration;
+
+use tamada_model::PeerResponse;
+use tamada_wire::diagnostics::{Diagnostics, Trials};
+
+use super::observe::{MemberFacts, elapsed};
+
+/// A member's shortest timeout for the facts below. What is missing from a quicker response has another cause.
+const MEMBERS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Whether `member` should be asked again. A member that hangs explains the timeouts of all, and is named without delay.
+pub(super) fn was_too_busy(member: &MemberFacts, all: &[MemberFacts]) -> bool {
+    let hangs = |it: &MemberFacts| matches!(it.status, PeerResponse::Unreachable { .. }) || it.key.stalled.is_some();
+    !all.iter().any(hangs) && member.diagnostics.as_ref().is_ok_and(|diagnosed| has_timed_out(&diagnosed.facts))
+}
+
+fn has_timed_out(facts: &Diagnostics) -> bool {
+    let restricted = facts.restricted.as_ref();
+    let is_incomplete = facts.server.is_err()
+        || facts.host.is_err()
+        || facts.peers.iter().any(|peer| peer.rest_error.is_some() || peer.postgres_error.is_some())
+        || restricted.and_then(|it| it.hba_rules.as_ref()).is_some_and(|rules| rules.0.is_err())
+        || restricted.and_then(|it| it.trials.as_ref()).is_some_and(Trials::lack_a_verdict);
+    is_incomplete && elapsed(facts.received_at, facts.sent_at) >= MEMBERS_TIMEOUT
+}
