@@ -14,6 +14,8 @@ use super::{Input, id, quiet};
 
 /// They need not follow each other, so that a finding that comes and goes begins too.
 const CHECKUPS_TO_BEGIN: u32 = 3;
+/// A host that is busy now and then causes these, so their checkups must follow each other.
+const OF_A_BUSY_HOST: [Code; 2] = [Code::NotChecked, Code::PeerUnreachable];
 /// So many in a row without the finding end it, or make this member forget one that has not begun.
 const CHECKUPS_TO_END: u32 = 4;
 
@@ -89,6 +91,7 @@ impl Tracker {
                 events.push(Event { ends, ..event(input, &condition, &found) });
             }
         }
+        before.retain(|condition, _| !OF_A_BUSY_HOST.contains(&condition.code));
         before.values_mut().for_each(|change| change.misses += 1);
         self.0.extend(before.into_iter().filter(|(_, change)| change.to.is_some() && change.misses < CHECKUPS_TO_END));
         events

@@ -78,6 +78,13 @@ fn a_finding_is_confirmed_and_ends_only_with_evidence() {
 }
 
 #[test]
+fn slow_checks_are_sent_only_if_they_follow_each_other() {
+    for code in [Code::NotChecked, Code::PeerUnreachable] {
+        assert_eq!(sent(code, "a b", "w.ww.w.www"), ".........w", "{code}");
+    }
+}
+
+#[test]
 fn a_restart_excuses_only_what_it_causes_and_not_for_ever() {
     let first = |code| sent(code, "a:starting b", &"w".repeat(50)).find('w');
     assert_eq!([Code::DiskSpaceLow, Code::DcsAlarm, Code::NotStreaming].map(first), [Some(0), Some(2), Some(42)]);
