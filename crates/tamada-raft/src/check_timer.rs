@@ -15,7 +15,7 @@ pub(crate) fn next_check(interval: Duration) -> Sleep {
 
 /// The last whole second within `interval` of `since`. The interval must be at least one second.
 pub(crate) fn check_after(since: Duration, interval: Duration) -> Duration {
-    debug_assert!(interval.as_secs() >= 1);
+    assert!(interval.as_secs() >= 1);
     Duration::from_secs((since + interval).as_secs())
 }
 
