@@ -195,10 +195,11 @@ mod tests {
     async fn timeout_cancels_only_the_inner_work() {
         let job = CancelToken::default();
         let hangs = |cancel: CancelToken| async move { cancel.cancelled().await };
-        job.with_timeout(Duration::from_millis(10), hangs).await;
+        let ends = async |limit| tokio::time::timeout(Duration::from_secs(60), job.with_timeout(limit, hangs)).await;
+        ends(Duration::from_millis(10)).await.expect("the timeout cancels the work");
         assert!(!job.is_cancelled());
         job.cancel();
-        job.with_timeout(Duration::MAX, hangs).await;
+        ends(Duration::MAX).await.expect("so does the job's cancellation");
     }
 
     #[tokio::test]

@@ -161,7 +161,7 @@ fn a_site_that_is_promoted_again_asks_for_the_stanza_that_the_other_has_used() {
     let (_, third) = wait("north has read that record", || record_with_term(0));
     assert_ne!(third["id"], first["id"]);
     let (findings, _) = north.ctl(0, &["doctor"]);
-    assert!(!findings.contains("stanza-"), "{findings}");
+    assert!(findings.contains("ok        members") && !findings.contains("stanza-"), "{findings}");
 }
 
 #[test]
