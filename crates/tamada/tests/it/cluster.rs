@@ -21,6 +21,7 @@ use tamada_testing::free_port;
 use crate::dcs::{DcsKind, TestDcs};
 pub use crate::processes::signal;
 use crate::processes::{children, is_gone, processes_in};
+use crate::shared;
 use crate::testbed::Testbed;
 use crate::testbed::machine::Machine;
 
@@ -39,6 +40,8 @@ pub struct TestCluster {
     /// The content of the `standby_cluster` section at bootstrap.
     source: Option<String>,
     timing: Timing,
+    /// Stands in for the real one.
+    initdb: Option<PathBuf>,
     user: User,
     created_at: Instant,
     was_up: Once,
@@ -101,15 +104,6 @@ pub fn in_own_session(command: &mut Command) {
     unsafe { command.pre_exec(|| Ok(rustix::process::setsid().map(drop)?)) };
 }
 
-/// Gives a cluster a binary of its own, which the test may change.
-pub fn copy_binary(base: &Path) {
-    // Copied by `cp`: a child forked by another test could inherit a descriptor open for writing, and exec would fail
-    // with ETXTBSY.
-    let mut copy = Command::new("cp");
-    copy.args(["--remove-destination", env!("CARGO_BIN_EXE_tamada")]).arg(base.join("tamada"));
-    assert!(copy.status().expect("cp is installed").success(), "the binary was built");
-}
-
 pub fn member_name(index: usize) -> String {
     char::from(b'a' + index as u8).to_string()
 }
@@ -141,9 +135,9 @@ pub fn poll_for<T>(limit: Duration, mut check: impl FnMut() -> Option<T>) -> Opt
         if found.is_some() || start.elapsed() >= limit {
             return found;
         }
-        // A check that starts psql would otherwise take most of a core. Short waits and cheap checks stay prompt.
-        let pause = (began.elapsed() * 4).min(start.elapsed() / 8);
-        std::thread::sleep(pause.clamp(Duration::from_millis(20), Duration::from_millis(250)));
+        // A check that starts psql or `doctor` would otherwise take most of a core. Short waits and cheap checks stay prompt.
+        let pause = (began.elapsed() * 4).min(start.elapsed() / 4);
+        std::thread::sleep(pause.clamp(Duration::from_millis(20), Duration::from_secs(2)));
     }
 }
 
@@ -166,11 +160,8 @@ impl TestCluster {
         let created_at = clock();
         let _ = fs::remove_dir_all(&base);
         fs::create_dir_all(&base).expect("a temporary directory");
-        // `make test` provides one copy for all clusters.
-        let shared = std::env::var_os("TAMADA_TEST_SHARED_BINARY");
-        if shared.is_none_or(|shared| fs::hard_link(shared, base.join("tamada")).is_err()) {
-            copy_binary(&base);
-        }
+        shared::provide_binary(&base);
+        let initdb = shared::provide_initdb(&base, number);
         let user = user();
         if user.is_other {
             std::os::unix::fs::chown(&base, Some(user.uid), Some(user.gid)).expect("root can change the owner");
@@ -187,7 +178,7 @@ impl TestCluster {
             .collect();
         let dcs = TestDcs::new(kind, &testbed, count);
         let mut cluster =
-            Self { base, dcs, members, testbed, source: None, timing, user, created_at, was_up: Once::new() };
+            Self { base, dcs, members, testbed, source: None, timing, initdb, user, created_at, was_up: Once::new() };
         cluster.write_configurations("");
         cluster.start_dcs();
         cluster
@@ -197,6 +188,11 @@ impl TestCluster {
     pub fn set_timing(&mut self, timing: Timing) {
         self.timing = timing;
         self.write_configurations("");
+    }
+
+    /// For a test of initdb itself.
+    pub fn use_real_initdb(&mut self) {
+        self.initdb = None;
     }
 
     /// Makes this a standby cluster of the server on this local port.
@@ -294,14 +290,28 @@ impl TestCluster {
     }
 
     pub fn start(&mut self, index: usize) {
-        self.start_program(index, &self.base.join("tamada"), &[]);
+        let mut command = self.command(&self.base.join("tamada"));
+        command.envs(self.initdb_variable(index));
+        self.start_agent(index, command);
     }
 
     /// Starts the agent through another copy of the binary, or through a wrapper with these arguments.
     pub fn start_program(&mut self, index: usize, program: &Path, arguments: &[&OsStr]) {
-        let log = self.log_file(&self.members[index].name);
         let mut command = self.command(program);
-        command.args(arguments).arg("run").arg(self.config(index)).stdout(Stdio::null()).stderr(log);
+        command.args(arguments);
+        self.start_agent(index, command);
+    }
+
+    /// A member with other programs runs their initdb.
+    fn initdb_variable(&self, index: usize) -> Option<(&str, &PathBuf)> {
+        let config = fs::read_to_string(self.config(index)).ok()?;
+        let is_usual = config.contains(&format!("bin_dir: {}\n", pg_bin().display())) && !config.contains("bin_name");
+        self.initdb.as_ref().filter(|_| is_usual).map(|program| ("PATRONI_POSTGRESQL_BIN_INITDB", program))
+    }
+
+    fn start_agent(&mut self, index: usize, mut command: Command) {
+        let log = self.log_file(&self.members[index].name);
+        command.arg("run").arg(self.config(index)).stdout(Stdio::null()).stderr(log);
         command.envs(self.dcs.environment(Some(index)));
         in_own_session(&mut command);
         self.members[index].agent = Some(self.testbed.machine(index).spawn(command).expect("the binary was copied"));
@@ -325,6 +335,7 @@ impl TestCluster {
         command.args(["--inh-caps", "--ambient-caps"].map(|set| format!("{set}=-all,{capabilities}")));
         command.arg("--pdeathsig=keep").arg(self.base.join("tamada")).arg("run").arg(self.config(index));
         command.current_dir(&self.base).env("HOME", &self.base).stdin(Stdio::null()).stdout(Stdio::null());
+        command.envs(self.initdb_variable(index));
         command.envs(self.dcs.environment(Some(index))).stderr(self.log_file(&self.members[index].name));
         in_own_session(&mut command);
         self.members[index].agent = Some(self.testbed.machine(index).spawn(command).expect("setpriv is installed"));
@@ -512,6 +523,13 @@ impl TestCluster {
     fn rest_address(&self, index: usize) -> SocketAddr {
         let host = self.testbed.address(index).parse().expect("a valid address");
         SocketAddr::new(host, self.members[index].rest)
+    }
+
+    /// Tries once, and returns when `to` is the primary.
+    pub fn switch_over(&self, from: usize, to: usize) {
+        let (code, body) = self.start_switchover(from, to).recv().unwrap().expect("it answers");
+        assert_eq!(code, 200, "{body}");
+        wait("the candidate is the primary", || self.leader().filter(|leader| *leader == to));
     }
 
     /// Requests a switchover without waiting for the response.

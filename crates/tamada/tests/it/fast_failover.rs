@@ -203,7 +203,8 @@ fn doctor_waits_for_a_switchover_and_names_a_lost_host_once() {
     with_machines(|| {
         let (cluster, old) = start(THREE_VOTERS, 3, "quorum");
         let other = (old + 1) % 3;
-        wait("the switchover", || cluster.ctl(old, &["switchover", "--force"]).0.find("Successfully"));
+        let (reply, _) = cluster.ctl(old, &["switchover", "--force"]);
+        assert!(reply.contains("Successfully"), "{reply}");
         let (findings, _) = cluster.ctl(other, &["doctor"]);
         assert!(findings.contains("every member is running"), "{findings}");
         isolate(&cluster, old, cluster.client_host() + 1);

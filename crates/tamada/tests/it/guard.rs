@@ -248,7 +248,7 @@ fn a_killed_or_frozen_guard_is_replaced() {
 fn a_member_without_its_required_guard_gives_up_the_lock() {
     use std::os::unix::fs::PermissionsExt;
     let cluster = TestCluster::with_short_ttl(DcsKind::Etcd, 2);
-    crate::cluster::copy_binary(&cluster.base);
+    crate::shared::copy_binary(&cluster.base);
     let (cluster, old, new) = start_pair(cluster, "guard: {mode: required}");
     cluster.sql(old, "insert into t values (1)").expect("the primary is writable");
     // No new guard can be started from the binary, while running processes continue.

@@ -46,6 +46,7 @@ fn a_lost_primary_is_replaced_and_rejoins_by_itself(mut cluster: TestCluster) {
 }
 
 fn an_interrupted_bootstrap_starts_again(mut cluster: TestCluster) {
+    cluster.use_real_initdb();
     cluster.start(0);
     wait("initdb is at work", || cluster.base.join("pg-a/.tamada-staging/base").exists().then_some(()));
     cluster.kill_agent(0);

@@ -2,7 +2,7 @@
 
 /// Defines each test once for the embedded store and, in `make test-all`, once for etcd, with this number of members.
 macro_rules! over_each_store {
-    ($($test:ident: $members:literal,)*) => {
+    ($($(#[$slow:meta])? $test:ident: $members:literal,)*) => {
         mod over_etcd {
             $(#[test]
             #[ignore = "make test-all"]
@@ -13,6 +13,7 @@ macro_rules! over_each_store {
 
         mod over_the_embedded_store {
             $(#[test]
+            $(#[$slow])?
             fn $test() {
                 super::$test(crate::cluster::TestCluster::new(crate::dcs::DcsKind::Embedded { witnesses: 0 }, $members));
             })*
@@ -23,6 +24,7 @@ macro_rules! over_each_store {
 mod backends;
 mod backup_checks;
 mod backups;
+mod busy_host;
 mod chaos;
 mod citus;
 mod client_routing;
@@ -68,6 +70,7 @@ mod repair;
 mod rest_tls;
 mod reverted;
 mod router;
+mod shared;
 mod slots;
 mod stalled_replica;
 mod stalls;

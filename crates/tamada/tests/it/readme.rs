@@ -54,7 +54,7 @@ fn follow_the_readme() {
         panic!("the section has other commands than this test knows: {lines:#?}")
     };
     assert!(apt.contains(concat!("tamada_", env!("CARGO_PKG_VERSION"), "_")), "{apt}");
-    let mut hosts = Hosts::new(3);
+    let mut hosts = Hosts { keeps_ttl_of_init: true, ..Hosts::new(3) };
     let report = hosts.succeeds(0, init);
     // The report has the same commands to copy and install, and no others.
     let mut in_readme: Vec<_> = set_up.iter().filter_map(|line| line.split("  #").next()).map(str::trim).collect();
@@ -70,12 +70,8 @@ fn follow_the_readme() {
     assert!(hosts.succeeds(2, list).contains("Leader"));
     assert!(doctor.starts_with("sudo tamadactl doctor"));
     hosts.wait_until_healthy(1);
-    // The replicas have half a second to respond, which a busy machine can miss. The switchover is then refused.
-    wait("the switchover succeeds", || {
-        let reply = hosts.run(1, switchover).unwrap_or_else(|refusal| refusal);
-        eprintln!("{reply}");
-        reply.contains("Successfully switched over").then_some(())
-    });
+    let reply = hosts.succeeds(1, switchover);
+    assert!(reply.contains("Successfully switched over"), "{reply}");
     let leader = index_of(&hosts.wait_for_replicas(0, 2));
     assert_ne!(leader, index_of(&first_leader));
 

@@ -46,10 +46,7 @@ fn a_reverted_primary_ends_with_every_row_after_a_switchover_and_with_the_lock()
     cluster.start(B);
     cluster.wait_for_cluster(1);
     let switch_over = |cluster: &TestCluster, to: usize| {
-        wait("the switchover", || {
-            cluster.ctl(A, &["switchover", "--candidate", ["a", "b"][to], "--force"]);
-            (cluster.leader()? == to).then_some(())
-        });
+        cluster.switch_over(1 - to, to);
         cluster.wait_for_cluster(1);
     };
     let write = |cluster: &TestCluster| cluster.sql(A, "insert into t select generate_series(1, 1000)").unwrap();

@@ -73,7 +73,7 @@ impl Testbed {
 
     /// Ends one [`Self::cut`].
     pub fn reconnect(&self, from: usize, to: usize) {
-        network::heal(&self.machines[from], to);
+        network::heal(&self.machines[from], [to]);
     }
 
     /// Impairs this host's link.
@@ -92,7 +92,7 @@ impl Testbed {
             return;
         }
         for (from, machine) in self.machines.iter().enumerate() {
-            (0..self.machines.len()).filter(|to| *to != from).for_each(|to| network::heal(machine, to));
+            network::heal(machine, (0..self.machines.len()).filter(|to| *to != from));
         }
     }
 }

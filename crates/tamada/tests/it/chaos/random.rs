@@ -40,7 +40,7 @@ fn random_faults() {
     let options = Options::from_environment().unwrap_or_else(|error| panic!("{error}"));
     eprintln!("random faults: {options}");
     let testbed = Testbed::with_impairments(MEMBERS + 2).expect("the random mode needs root and TAP devices");
-    let hosts = Hosts::on(testbed, MEMBERS);
+    let hosts = Hosts { keeps_ttl_of_init: true, ..Hosts::on(testbed, MEMBERS) };
     let disks = faults::mount_disks(&hosts);
     let mut run = Run::start(&options, hosts, Injector::new(&disks));
     let mut failures = Vec::from_iter(run.inject_faults(&options).err());

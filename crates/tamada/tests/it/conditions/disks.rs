@@ -147,9 +147,7 @@ fn assert_moves_its_wal(parameters: &'static str) {
             sql(&hosts, primary, NEXT_SEGMENT);
         }
         let sums = hosts.succeeds(primary, &format!("{ready} | xargs cksum"));
-        wait("the leader changes", || {
-            hosts.run(0, &format!("tamadactl switchover --force --candidate {}", NAMES[1 - primary])).ok()
-        });
+        hosts.switch_over_with(0, &format!("--candidate {}", NAMES[1 - primary]));
         await_value(&hosts, 1 - primary, "select pg_is_in_recovery()", "f");
         assert_recovered(&hosts);
         wait("the WAL is kept", || hosts.cluster.log(primary).find("/disk/data.unarchived/"));

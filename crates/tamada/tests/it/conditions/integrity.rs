@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt as _;
 use serde_json::json;
 
 use super::Conditions as _;
-use crate::cluster::{TestCluster, member_name, pg_bin, wait};
+use crate::cluster::{TestCluster, pg_bin, wait};
 use crate::dcs::DcsKind;
 use crate::init::hosts::Hosts;
 use crate::major_upgrade::three_members::{sql, try_sql};
@@ -40,10 +40,7 @@ fn a_cluster_without_transaction_ids_switches_over_and_is_cured_as_advised() {
     cluster.wait_for_cluster(0);
     cluster.start(1);
     wait("the replica is synchronous", || cluster.listed("/sync").next());
-    wait("the switchover succeeds", || {
-        cluster.output(&format!("switchover --force --candidate {}", member_name(1)));
-        cluster.listed("/primary").find(|index| *index == 1)
-    });
+    cluster.switch_over(0, 1);
 
     cluster.begins("xid-wraparound");
     cluster.begins("multixact-wraparound");

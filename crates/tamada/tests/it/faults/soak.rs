@@ -1,8 +1,8 @@
 //! Random, overlapping faults, for a configurable time:
 //!
 //! ```text
-//! TAMADA_SOAK=600 cargo test -p tamada --test it soak -- --nocapture      run for ten minutes
-//! TAMADA_SEED=… cargo test -p tamada --test it soak -- --nocapture        repeat one round
+//! TAMADA_SOAK=600 cargo test -p tamada --test it soak -- --ignored --nocapture      run for ten minutes
+//! TAMADA_SEED=… cargo test -p tamada --test it soak -- --ignored --nocapture        repeat one round
 //! ```
 //!
 //! A seed fixes the faults and the pauses between them. The state in which they hit the voters differs from run to run.

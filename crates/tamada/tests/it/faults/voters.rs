@@ -217,11 +217,8 @@ impl Voters {
         let outside = self.all().len();
         for index in self.all() {
             self.note(index, "heal the network");
-            self.all()
-                .chain([outside])
-                .filter(|to| *to != index)
-                .for_each(|to| network::heal(&self.machines[index], to));
-            network::heal(&self.outside, index);
+            network::heal(&self.machines[index], self.all().chain([outside]).filter(|to| *to != index));
+            network::heal(&self.outside, [index]);
         }
     }
 

@@ -58,9 +58,7 @@ fn an_application_follows_a_switchover_a_new_member_and_a_lost_leader() {
         // The router's file does not name this member.
         hosts.set_up(DB3, "db3");
         hosts.wait_for_replicas(0, 2);
-        wait("db3 takes over", || {
-            hosts.run(0, "tamadactl switchover --force --candidate db3 | grep 'Successfully switched over'").ok()
-        });
+        hosts.switch_over_with(0, "--candidate db3");
         assert_eq!(write(&hosts), DB3);
         hosts.wait_for_replicas(0, 2);
 

@@ -20,6 +20,8 @@ const ROUTER_UNIT: &str = include_str!("../../../../../packaging/systemd/tamada-
 
 pub struct Hosts {
     pub cluster: TestCluster,
+    /// For a test about leases. The others get a `ttl` that a busy machine does not miss.
+    pub keeps_ttl_of_init: bool,
 }
 
 impl Hosts {
@@ -29,7 +31,8 @@ impl Hosts {
 
     /// The testbed must have two more hosts.
     pub fn on(testbed: Testbed, count: usize) -> Self {
-        let hosts = Self { cluster: TestCluster::on(testbed, DcsKind::Embedded { witnesses: 0 }, count, SHORT_TTL) };
+        let cluster = TestCluster::on(testbed, DcsKind::Embedded { witnesses: 0 }, count, SHORT_TTL);
+        let hosts = Self { cluster, keeps_ttl_of_init: false };
         std::os::unix::fs::symlink("tamada", hosts.cluster.base.join("tamadactl")).unwrap();
         for host in 0..count {
             assert!(hosts.cluster.command(Path::new("mkdir")).arg(hosts.home(host)).status().unwrap().success());
@@ -65,13 +68,18 @@ impl Hosts {
         });
     }
 
-    /// The replicas have half a second to respond, which a busy machine can miss. The switchover is then refused.
     pub fn switch_over(&self, host: usize) {
-        wait("the switchover succeeds", || {
-            let reply = self.run(host, "tamadactl switchover --force").unwrap_or_else(|refusal| refusal);
-            eprintln!("{reply}");
-            reply.contains("Successfully switched over").then_some(())
+        self.switch_over_with(host, "");
+    }
+
+    /// Waits until `list` shows a candidate, as an operator would, and tries once.
+    pub fn switch_over_with(&self, host: usize, options: &str) {
+        wait("a synchronous standby streams", || {
+            let table = self.run(host, "tamadactl list").ok()?;
+            table.lines().any(|line| line.contains(" Standby") && line.contains("streaming")).then_some(())
         });
+        let reply = self.succeeds(host, &format!("tamadactl switchover --force {options}"));
+        assert!(reply.contains("Successfully switched over"), "{reply}");
     }
 
     pub fn home(&self, host: usize) -> PathBuf {
@@ -115,14 +123,19 @@ impl Hosts {
         self.run(host, command).unwrap_or_else(|output| panic!("{command} failed: {output}"))
     }
 
-    /// Moves the data directories in the generated file, and returns the command that installs it.
+    /// Moves the data directories in the generated file, lengthens its lease, and returns the command that installs it.
     pub fn install_command(&self, host: usize, directory: &str) -> String {
         let home = self.home(host).display().to_string();
         for entry in fs::read_dir(self.home(host).join(directory)).unwrap() {
             let path = entry.unwrap().path();
             let text = fs::read_to_string(&path).unwrap();
             let text = text.replace("/var/lib/postgresql/main/data", self.cluster.data_dir(host).to_str().unwrap());
-            fs::write(&path, text.replace("/var/lib", &home)).unwrap();
+            let mut text = text.replace("/var/lib", &home);
+            if !self.keeps_ttl_of_init && text.contains("    ttl: 3\n") {
+                text =
+                    text.replace("    ttl: 3\n", "    ttl: 10\n").replace("retry_timeout: 1\n", "retry_timeout: 4\n");
+            }
+            fs::write(&path, text).unwrap();
         }
         let bin_dir = pg_bin().display().to_string();
         format!("tamada init install {directory} --config-dir {home}/etc --user $(id -un) --bin-dir {bin_dir}")

@@ -5,7 +5,6 @@ use serde_json::Value;
 use super::backups_setup::{directory, leader, sql};
 use super::hosts::Hosts;
 use super::refused;
-use crate::cluster::wait;
 
 pub fn changes(hosts: &Hosts, command: &str) -> bool {
     let output = hosts.succeeds(0, &format!("{command} --strict --format json"));
@@ -54,7 +53,7 @@ fn the_second_run_changes_nothing() {
 
         let former = leader(&hosts);
         let step_down = format!("tamadactl switchover --force --leader db{}", former + 1);
-        wait("the replica can take over", || hosts.run(0, &format!("{step_down} --strict")).ok());
+        hosts.succeeds(0, &format!("{step_down} --strict"));
         assert_eq!(sql(&hosts, 1 - former, "select pg_is_in_recovery()"), "f");
         assert!(!changes(&hosts, &step_down));
         assert!(!changes(&hosts, "tamadactl connect"));

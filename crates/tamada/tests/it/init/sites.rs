@@ -82,8 +82,7 @@ impl ThreeSites {
             let timed = sites.hosts.succeeds(first, r"psql -Xq -c '\timing' -c 'insert into t values (1000000)'");
             let millis: f64 = timed.split_whitespace().find_map(|word| word.parse().ok()).unwrap();
             assert!(millis >= 40.0, "a commit crosses the link and back: {timed}");
-            let switchover = format!("tamadactl switchover --force --site {}", ["b", "a"][first / 2]);
-            wait_for_output(&sites.hosts, 0, &switchover, "Successfully switched over");
+            sites.hosts.switch_over_with(0, &format!("--site {}", ["b", "a"][first / 2]));
             assert_ne!(sites.settled_leader() / 2, first / 2);
             test(sites);
         });
@@ -199,8 +198,7 @@ fn each_site_is_lost() {
 fn a_named_switchover_and_a_rolling_restart_stay_in_the_site() {
     ThreeSites::run("", |sites| {
         let first = sites.settled_leader();
-        let switchover = format!("tamadactl switchover --force --candidate {}", NAMES[first ^ 1]);
-        wait_for_output(&sites.hosts, 0, &switchover, "Successfully switched over");
+        sites.hosts.switch_over_with(0, &format!("--candidate {}", NAMES[first ^ 1]));
         assert_eq!(sites.settled_leader(), first ^ 1);
         sites.configure(0, "-p max_connections=150");
         sites.hosts.succeeds(0, "tamadactl restart --rolling --force");

@@ -42,9 +42,7 @@ fn plug_in(hub: &Machine, machine: &Machine, index: usize, count: usize) {
     machine.ip(format!("address add {}/24 dev net\n link set net up", address(index)));
     // This comes last, because a bridge is slow to notice a link whose far end comes up later.
     hub.ip(format!("link set to{index} master bridge up"));
-    for other in (0..count).filter(|other| *other != index) {
-        heal(machine, other);
-    }
+    heal(machine, (0..count).filter(|other| *other != index));
 }
 
 pub fn address(index: usize) -> String {
@@ -53,15 +51,15 @@ pub fn address(index: usize) -> String {
 
 /// Drops all packets from the machine to another one.
 pub fn cut(machine: &Machine, to: usize) {
-    set_neighbour(machine, to, &format!("02:00:00:00:ff:{to:02x}"));
+    machine.ip(neighbour(to, &format!("02:00:00:00:ff:{to:02x}")));
 }
 
-pub fn heal(machine: &Machine, to: usize) {
-    set_neighbour(machine, to, &mac_address(to));
+pub fn heal(machine: &Machine, others: impl IntoIterator<Item = usize>) {
+    machine.ip(String::from_iter(others.into_iter().map(|to| neighbour(to, &mac_address(to)))));
 }
 
-fn set_neighbour(machine: &Machine, to: usize, link: &str) {
-    machine.ip(format!("neighbour replace {} lladdr {link} dev net nud permanent", address(to)));
+fn neighbour(to: usize, link: &str) -> String {
+    format!("neighbour replace {} lladdr {link} dev net nud permanent\n", address(to))
 }
 
 fn mac_address(index: usize) -> String {
@@ -120,10 +118,10 @@ mod tests {
             assert!(is_reachable(&a, 1) && is_reachable(&a, 2));
             cut(&a, 1);
             assert!(is_unreachable(&a, 1) && is_reachable(&a, 2));
-            heal(&a, 1);
+            heal(&a, [1]);
             cut(&b, 0);
             assert!(is_unreachable(&a, 1) && is_reachable(&a, 2) && is_reachable(&c, 1));
-            heal(&b, 0);
+            heal(&b, [0]);
             assert!(is_reachable(&a, 1) && is_reachable(&a, 2));
         });
     }

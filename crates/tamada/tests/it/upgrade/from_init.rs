@@ -5,10 +5,11 @@ use std::fs;
 use serde_json::Value;
 
 use super::{ROWS_AT_RESTORE_POINT, install_old_binary, write_history};
-use crate::cluster::{copy_binary, wait};
+use crate::cluster::wait;
 use crate::init::backups_setup::{archive_wal, directory, leader, sql};
 use crate::init::hosts::Hosts;
 use crate::init::on_hosts;
+use crate::shared::copy_binary;
 
 const NAMES: [&str; 3] = ["db1", "db2", "witness"];
 const WITNESS: usize = 2;

@@ -61,10 +61,7 @@ fn a_dns_record_follows_the_leader() {
     (0..2).for_each(|index| drop(cluster.post(index, "/reload", "")));
     points_to(first);
 
-    wait("the switchover succeeds", || {
-        let _ = cluster.start_switchover(first, 1 - first).recv();
-        (cluster.leader() == Some(1 - first)).then_some(())
-    });
+    cluster.switch_over(first, 1 - first);
     points_to(1 - first);
     let second = cluster.wait_for_cluster(1);
     cluster.kill_host(second);

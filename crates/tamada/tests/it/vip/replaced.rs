@@ -10,7 +10,7 @@ use crate::testbed::namespaces::with_machines;
 
 fn switch_over(cluster: &TestCluster) -> usize {
     let leader = cluster.wait_for_cluster(1);
-    assert_eq!(cluster.start_switchover(leader, 1 - leader).recv().unwrap().unwrap().0, 200);
+    cluster.switch_over(leader, 1 - leader);
     assert_eq!(cluster.wait_for_cluster(1), 1 - leader);
     1 - leader
 }
