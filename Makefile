@@ -2,7 +2,8 @@
 #
 #   make demo          three members on loopback, until Ctrl-C; DCS=etcd3 uses etcd instead of the embedded store
 #   make quick         the lints, and the tests that need no server, in about three minutes
-#   make test          everything that must pass before a commit
+#   make test          everything that must pass before a commit; FEATURE=backups runs only one row of
+#                      docs/testing.md instead, with its slow variations
 #   make test-all      the same, and the slow tests: faults and mixed clusters with Patroni on each DCS; the packages
 #   make dist          the .deb and .rpm packages and a tarball, in target/dist; DIST_ARCH=arm64 builds for that
 #   make docs          the manual as a book, in target/book
@@ -30,6 +31,7 @@ help:
 	@sed -n '/^$$/q; s/^# \{0,1\}//p' Makefile
 
 demo: rust-if-missing
+	@echo 'On two cores, the first run takes about seven minutes to install and build, and later ones a few seconds.'
 	@scripts/need.sh rust compiler cluster $(filter etcd3,$(DCS))
 	@scripts/demo.sh
 
@@ -40,8 +42,15 @@ quick: rust-if-missing
 TEST_NEEDS = rust compiler cluster etcd3 zookeeper routing dns drivers backup linters promtool patch
 
 test: rust-if-missing
+ifdef FEATURE
+	@echo 'On two cores of 2.0 GHz, this takes up to 10 minutes, and the first build 12 more.'
+	@scripts/need.sh $(TEST_NEEDS) browser
+	@scripts/test.sh --feature '$(FEATURE)'
+else
+	@echo 'On two cores of 2.0 GHz, this takes about 17 minutes, and the first build 15 more.'
 	@scripts/need.sh $(TEST_NEEDS)
 	@scripts/test.sh
+endif
 
 test-all: test-with-slow package-test
 

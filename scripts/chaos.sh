@@ -24,10 +24,8 @@ elif [ "${SCENARIO:-}" = life ]; then
   # The run is limited by processor time, of which unoptimized agents would take a third.
   if [ -z "${TAMADA:-}" ]; then cargo build --release --locked -p tamada; fi
   keep_clusters_in_memory
-  TAMADA_TEST_SHARED_BINARY=$(mktemp)
-  export TAMADA_TEST_SHARED_BINARY
-  trap 'rm -f "$TAMADA_TEST_SHARED_BINARY"' EXIT
-  install "${TAMADA:-${CARGO_TARGET_DIR:-target}/release/tamada}" "$TAMADA_TEST_SHARED_BINARY"
+  share_with_clusters "${TAMADA:-${CARGO_TARGET_DIR:-target}/release/tamada}"
+  trap 'rm -rf "$TAMADA_TEST_SHARED"' EXIT
   cargo test --locked --workspace --test it -- --exact chaos::life::every_pair_and_phase --include-ignored --nocapture
   exit
 elif [ -n "${SCENARIO:-}" ]; then

@@ -9,7 +9,7 @@ step() { printf '\n== %s\n' "$*"; "$@"; }
 # Reports what this machine cannot test. If CI is set that is a failure, because nobody reads a run that passes.
 not_tested() { # REASON WHAT
   if [ -n "${CI:-}" ]; then fail "Cannot test, because $1: $2. CI is set, so nothing is skipped."; fi
-  say "NOT tested, because $1: $2"
+  say "NOT tested, because $1: $2" | tee -a "${TAMADA_NOT_TESTED:-/dev/null}"
 }
 
 # Runs a command with root's rights, through sudo where we are not root.

@@ -1,6 +1,19 @@
 # shellcheck shell=bash disable=SC2154
 # Installs what the tests need and Debian does not have, into the cache. Sourced after lib.sh, which sets $cache.
 
+# The tests' runner. Unless one is installed that .config/nextest.toml accepts, it is built, without optimization.
+find_nextest() {
+  if cargo nextest show-config version >/dev/null 2>&1; then return; fi
+  local version=0.9.143
+  if ! [ -x "$cache/nextest-$version/bin/cargo-nextest" ]; then
+    say "Building cargo-nextest into $cache, once. That takes about four minutes."
+    env -u CARGO_TARGET_DIR CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false \
+      cargo install --quiet --locked --debug --root "$cache/nextest-$version" "cargo-nextest@$version"
+  fi
+  # Cargo prefers its own directory, unless PATH has that at a later place.
+  export PATH=$cache/nextest-$version/bin:$PATH:${CARGO_HOME:-$HOME/.cargo}/bin
+}
+
 conda_program() { command -v micromamba || command -v mamba || command -v conda; }
 
 # The programs know the place that they were installed in, so a complete environment is marked, and not moved.
@@ -186,4 +199,12 @@ keep_clusters_in_memory() {
     [ "$(df --output=avail --block-size=1G /dev/shm | tail -n 1)" -ge 6 ]; then
     export TMPDIR=/dev/shm
   fi
+}
+
+# Makes the directory TAMADA_TEST_SHARED (crates/tamada/tests/it/shared.rs), which the caller removes.
+share_with_clusters() { # BINARY
+  TAMADA_TEST_SHARED=$(mktemp -d)
+  export TAMADA_TEST_SHARED
+  if [ "$(id -u)" = 0 ]; then chown postgres "$TAMADA_TEST_SHARED"; fi
+  install "$1" "$TAMADA_TEST_SHARED/tamada"
 }
