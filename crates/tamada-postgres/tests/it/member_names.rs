@@ -50,6 +50,7 @@ async fn names_stream_and_become_synchronous(names: impl Iterator<Item = String>
 }
 
 #[tokio::test]
+#[ignore = "make test-all"]
 async fn a_standby_of_any_name_keeps_its_connection_and_becomes_synchronous() {
     let known = ["db rack=3".to_owned(), format!("nöde,{}", "x".repeat(70))];
     names_stream_and_become_synchronous(known.into_iter().chain(tamada_testing::odd_names(7).take(30))).await;

@@ -310,6 +310,7 @@ const TROUBLES: &str = r"CREATE FUNCTION fails(n int) RETURNS int IMMUTABLE LANG
 
 /// The former standby does the work, and a new agent repeats it: neither has seen `pg_upgrade`.
 #[tokio::test]
+#[ignore = "make test-all"]
 async fn what_an_upgrade_leaves_to_do_is_reported_until_it_is_done() {
     let (plan, steps) = (plan(17), [FollowUp::Statistics, FollowUp::ExtensionUpdates, FollowUp::Rebuilds]);
     let builtin = |config: &mut PostgresConfig, _: &Path| {
@@ -426,6 +427,7 @@ async fn refuses_a_plugin_of_the_primary(a: &Node, b: &Node, plan: UpgradePlan) 
 }
 
 #[tokio::test]
+#[ignore = "make test-all"]
 async fn a_check_names_the_obstacle_and_leaves_nothing() {
     let archives =
         |config: &mut PostgresConfig, _: &Path| drop(config.parameters.insert("archive_mode".into(), "on".into()));

@@ -17,6 +17,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tamada_sim::script::Timeouts;
 
+/// As in the program.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// The timeouts that `tamada init` writes.
 const INIT: Timeouts = Timeouts { ttl: 3.0, loop_wait: 1.0, retry_timeout: 1.0 };
 

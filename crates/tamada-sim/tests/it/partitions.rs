@@ -49,11 +49,22 @@ fn run(cut: &[Link]) -> Outcome {
     World::new(script, Mutation::none(), Trace::Off).run()
 }
 
-/// `make mutants` checks that this test fails with `mutants/votes-not-counted.patch`.
+/// An odd step cuts each link in half of the cases. `make mutants` checks that this test fails with
+/// `mutants/votes-not-counted.patch`.
 #[test]
+fn every_seventh_partition_violates_no_invariant() {
+    check_partitions(7);
+}
+
+#[test]
+#[ignore = "make test-all"]
 fn no_partition_violates_an_invariant() {
+    check_partitions(1);
+}
+
+fn check_partitions(step: usize) {
     silence_simulated_panics();
-    let masks: Vec<u32> = (0..1 << links().len()).collect();
+    let masks: Vec<u32> = (0..1 << links().len()).step_by(step).collect();
     let failures =
         check_in_parallel(&masks, |mask| run(&cut(*mask)).violation.map(|what| format!("{:?}: {what}", cut(*mask))));
     assert!(failures.is_empty(), "{} of {}\n{}", failures.len(), masks.len(), failures.join("\n"));

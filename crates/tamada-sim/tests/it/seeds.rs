@@ -1,5 +1,6 @@
 //! The fixed seeds and scenarios violate no invariant, mutants are detected, and runs are reproducible.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use tamada_model::FailsafeMode;
@@ -14,15 +15,25 @@ use tamada_sim::world::{World, silence_simulated_panics};
 
 use crate::check_in_parallel;
 
-/// As many as `make test` has time for.
+/// `make test` has time for half of them.
 const SEEDS: u64 = 2000;
 
 /// The seeds are fixed, so that a commit is never refused for a rare find in code that it did not touch. Fresh seeds
 /// belong to `make soak`.
 #[test]
 fn the_fixed_seeds_violate_no_invariant() {
+    check_seeds(1..=SEEDS / 2);
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn further_fixed_seeds_violate_no_invariant() {
+    check_seeds(SEEDS / 2 + 1..=SEEDS);
+}
+
+fn check_seeds(numbers: RangeInclusive<u64>) {
     silence_simulated_panics();
-    let seeds: Vec<u64> = (1..=SEEDS).map(swarm::seed_for).collect();
+    let seeds: Vec<u64> = numbers.map(swarm::seed_for).collect();
     let failures = check_in_parallel(&seeds, |seed| {
         run(*seed, Mutation::none()).violation.map(|what| format!("seed {seed}: {what}"))
     });

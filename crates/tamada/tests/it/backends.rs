@@ -29,7 +29,7 @@ macro_rules! on_server {
             }
 
             #[test]
-            $(#[$failover])?
+            #[ignore = "make test-all"]
             fn a_clone_is_refused_and_a_restarted_agent_is_not() {
                 let cluster = super::configured(START, 2, super::TIMING);
                 crate::duplicate_names::a_clone_is_refused_and_a_restarted_agent_is_not(cluster);

@@ -139,6 +139,7 @@ fn a_full_backup_that_cannot_be_restored_does_not_count_for_the_retention() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn whatever_keeps_the_newest_commit_from_being_restored_is_reported_and_cured() {
     let cluster = with_two_repositories();
     cluster.configure(0, &json!({"backup": {"schedule": {"full": "0 0 29 2 *"}}}));

@@ -34,6 +34,7 @@ fn wait_for_code(cluster: &TestCluster, member: usize, path: &str, code: u16) {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn the_position_is_published_between_renewals_and_a_server_killed_in_pause_is_stopped() {
     let cluster = start(1, SLOW);
     for table in ["t1", "t2"] {
@@ -68,6 +69,7 @@ fn health_checks_and_shutdown_do_not_wait_for_a_frozen_dcs() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn a_leader_that_demoted_itself_fails_the_leader_checks_before_its_lease_ends() {
     let mut cluster = start(1, Timing { ttl: 13, loop_wait: 1, retry_timeout: 5 });
     cluster.dcs.kill();

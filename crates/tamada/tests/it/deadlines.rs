@@ -71,6 +71,7 @@ fn a_promotion_that_waits_for_restore_command_warns_and_then_does_without() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn a_member_follows_a_new_leader_whose_connections_are_slow() {
     let mut cluster = TestCluster::new(DcsKind::Etcd, 2);
     cluster.start(0);

@@ -98,6 +98,7 @@ fn an_agent_that_wakes_after_its_lease_exits() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn of_two_copies_that_start_together_one_runs() {
     let mut cluster = TestCluster::new(DcsKind::Etcd, 2);
     clone_the_leader(&mut cluster);
@@ -122,6 +123,7 @@ fn of_two_copies_that_start_together_one_runs() {
 
 /// Patroni and older releases overwrite the member key, and take over any lock in their name.
 #[test]
+#[ignore = "make test-all"]
 fn a_leader_replaces_a_restored_key_and_yields_to_an_agent_without_an_id() {
     const KEY: &str = "/service/test/members/a";
     let mut cluster = TestCluster::new(DcsKind::Etcd, 1);
@@ -142,6 +144,7 @@ fn a_leader_replaces_a_restored_key_and_yields_to_an_agent_without_an_id() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn in_synchronous_mode_a_refused_clone_does_not_succeed_the_original() {
     let mut cluster = TestCluster::with_short_ttl(DcsKind::Etcd, 2);
     clone_the_leader(&mut cluster);
@@ -160,6 +163,7 @@ fn in_synchronous_mode_a_refused_clone_does_not_succeed_the_original() {
 
 /// The original keeps leading without the DCS, and its keys expire.
 #[test]
+#[ignore = "make test-all"]
 fn a_clone_of_a_leader_in_failsafe_mode_is_refused() {
     let mut cluster = TestCluster::with_short_ttl(DcsKind::Etcd, 2);
     clone_the_leader(&mut cluster);
@@ -179,6 +183,7 @@ fn a_clone_of_a_leader_in_failsafe_mode_is_refused() {
 
 /// The data directory gets a new place, and so the agent a new ID, as it does in a reboot.
 #[test]
+#[ignore = "make test-all"]
 fn after_a_reboot_an_agent_waits_for_its_lease_unless_it_was_shut_down() {
     let mut cluster = TestCluster::new(DcsKind::Etcd, 1);
     let mut data_dir = cluster.data_dir(ORIGINAL);

@@ -7,6 +7,7 @@ use crate::cluster::{TestCluster, wait};
 use crate::dcs::DcsKind;
 
 #[test]
+#[ignore = "make test-all"]
 fn the_host_with_both_leaders_is_lost_and_comes_back() {
     let mut cluster = TestCluster::new(DcsKind::Embedded { witnesses: 0 }, 3);
     cluster.start_all();
@@ -92,6 +93,7 @@ fn a_primary_whose_only_known_voter_is_damaged_is_stopped_unless_paused() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn a_primary_whose_new_agent_the_store_refuses_is_stopped_unless_paused() {
     let mut cluster = TestCluster::new(DcsKind::Embedded { witnesses: 1 }, 2);
     cluster.start_all();

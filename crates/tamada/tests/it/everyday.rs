@@ -4,6 +4,7 @@ use crate::cluster::{TestCluster, wait};
 
 over_each_store! {
     bootstrap_switchover_restart_reinit_and_pause: 3,
+    #[ignore = "make test-all"]
     members_stopped_and_started_in_any_order_converge: 3,
 }
 

@@ -71,6 +71,7 @@ fn with_a_member_lost_the_primary_demotes_before_its_lease_ends() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn with_quorum_failsafe_the_primary_survives_the_loss_of_a_member() {
     let (mut cluster, leader) = in_failsafe_mode();
     cluster.configure(leader, &json!({"failsafe_mode": "quorum", "synchronous_mode": "quorum"}));

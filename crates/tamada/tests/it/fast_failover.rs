@@ -153,6 +153,7 @@ fn three_members_on_the_embedded_store() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn two_members_and_a_witness() {
     fails_over(WITH_WITNESS, 2, "on");
 }

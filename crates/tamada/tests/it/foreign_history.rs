@@ -77,6 +77,7 @@ fn mixed() -> Mixed {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn a_drills_timeline_is_reported_and_never_followed() {
     let Mixed { mut cluster, own_backup, foreign_backup, target } = mixed();
     let listing = ctl(&cluster, &["backups"], &[&foreign_backup]);

@@ -129,6 +129,7 @@ fn killed_agent(kind: DcsKind) {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn a_primary_whose_agent_was_killed_stops_before_another_can_write() {
     killed_agent(DcsKind::Etcd);
 }
@@ -186,6 +187,7 @@ fn an_agent_restarted_within_the_lease_finds_its_primary_running_and_takes_the_g
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn an_agent_restarted_after_the_lease_comes_back_as_a_replica() {
     let (mut cluster, old, new) = pair(DcsKind::Etcd);
     cluster.kill_agent(old);
@@ -197,6 +199,7 @@ fn an_agent_restarted_after_the_lease_comes_back_as_a_replica() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn an_agent_without_dcs_keeps_the_deadline_of_a_killed_guard() {
     let mut cluster = TestCluster::new(DcsKind::Etcd, 2);
     cluster.set_timing(Timing { ttl: 20, ..SHORT_TTL });
@@ -295,6 +298,7 @@ fn a_machine_that_wakes_up_after_its_lease_has_no_primary() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn a_leader_without_dcs_demotes_itself_and_disarms_its_guard() {
     let mut cluster = TestCluster::with_short_ttl(DcsKind::Etcd, 2);
     cluster.start_all();
@@ -321,6 +325,7 @@ fn assert_the_pause_cannot_end(cluster: &TestCluster, primary: usize) {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn a_pause_ends_if_only_the_command_cannot_reach_the_leaders_agent() {
     with_machines_if_possible(|machines| {
         if machines != Machines::Separate {
@@ -388,6 +393,7 @@ fn a_new_binary_takes_over_from_the_old_one() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn it_is_switched_off_and_on_again_without_a_restart() {
     let (cluster, leader, _) = pair(DcsKind::Etcd);
     let guard = wait_for_guard(&cluster, leader, None);
@@ -404,6 +410,7 @@ fn it_is_switched_off_and_on_again_without_a_restart() {
 
 /// As PID 1, Tamada runs as two processes: one that reaps orphans, and the agent.
 #[test]
+#[ignore = "make test-all"]
 fn the_guard_works_in_a_container() {
     let mut cluster = TestCluster::with_short_ttl(DcsKind::Etcd, 2);
     let namespace = ["--user", "--map-current-user", "--pid", "--fork", "--kill-child", "--mount-proc"];
@@ -440,6 +447,7 @@ fn the_guard_works_in_a_container() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn an_operators_shell_in_the_data_directory_is_left_alone() {
     let (mut cluster, old, _) = pair(DcsKind::Etcd);
     let mut shell = Command::new("sleep").arg("600").current_dir(cluster.data_dir(old)).spawn().expect("it exists");

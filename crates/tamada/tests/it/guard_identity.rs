@@ -20,6 +20,7 @@ fn create_directory(cluster: &TestCluster, name: &str) {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn a_relative_data_dir_with_missing_parents_below_a_symlink_is_fenced() {
     let mut cluster = TestCluster::with_short_ttl(DcsKind::Etcd, 1);
     create_directory(&cluster, "disk");
@@ -98,6 +99,7 @@ fn emulate_linux_4_18() -> std::io::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn the_guard_works_without_system_calls_newer_than_linux_4_18() {
     let cluster = TestCluster::with_short_ttl(DcsKind::Etcd, 1);
     let mut command = cluster.command(&cluster.base.join("tamada"));

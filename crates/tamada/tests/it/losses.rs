@@ -9,8 +9,10 @@ use crate::processes::signal;
 over_each_store! {
     a_lost_primary_is_replaced_and_rejoins_by_itself: 3,
     an_interrupted_bootstrap_starts_again: 1,
+    #[ignore = "make test-all"]
     a_bootstrap_interrupted_after_initdb_is_finished: 2,
     an_agent_killed_and_restarted_finds_its_primary_running: 2,
+    #[ignore = "make test-all"]
     an_orphaned_primary_is_stopped_while_the_dcs_is_unreachable: 2,
     a_primary_is_demoted_during_a_dcs_outage_and_recovers: 2,
 }

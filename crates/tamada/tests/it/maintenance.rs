@@ -92,6 +92,7 @@ fn a_rolling_restart_raises_and_lowers_limits() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn a_rolling_restart_stops_when_the_replica_that_it_waits_for_takes_over() {
     let cluster = two_members();
     // `b` streams until its restart, and never again.
@@ -167,6 +168,7 @@ fn failures_are_quoted_to_the_caller() {
 
 /// `b` has no archive. `c` has one, but its `restore_command` waits for a file that the test creates.
 #[test]
+#[ignore = "make test-all"]
 fn a_replica_without_its_next_wal_warns() {
     let mut cluster = TestCluster::new(DcsKind::Etcd, 3);
     let base = cluster.base.display().to_string();

@@ -27,6 +27,7 @@ fn a_cluster_on_etcd_is_upgraded_with_pg_upgrade() {
 
 /// The witness keeps the majority while an agent is exchanged for its voter.
 #[test]
+#[ignore = "make test-all"]
 fn a_cluster_on_the_embedded_store_is_upgraded_with_pg_upgrade() {
     upgrade(TestCluster::new(DcsKind::Embedded { witnesses: 1 }, 2));
 }

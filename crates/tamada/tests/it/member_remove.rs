@@ -132,6 +132,7 @@ fn a_third_database_replaces_a_dead_witness_and_a_killed_command_is_repeated() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn a_removal_keeps_an_upgrade_out_and_is_completed_when_its_claim_lapses() {
     Hosts::with_a_past(|mut hosts| {
         let [(leader, _), (leaving, name)] = roles(&hosts);

@@ -82,6 +82,7 @@ impl Host {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn a_primary_that_is_cut_off_from_the_raft_leader_keeps_its_lease() {
     cut_one_link(SHORT_TTL);
 }

@@ -34,6 +34,7 @@ fn wait_for_sync_standby(cluster: &TestCluster, name: &str) {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn a_standby_cluster_uses_the_plain_name_only_where_an_operator_lists_it() {
     let strict = json!({"synchronous_mode": true, "synchronous_mode_strict": true});
     let mut source = synchronous_pair(TestCluster::new(DcsKind::Etcd, 2), &strict);
@@ -133,6 +134,7 @@ fn members_are_renamed_in_a_pause(kind: DcsKind, mode: &Value) {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn members_are_renamed_in_a_pause_in_synchronous_mode() {
     members_are_renamed_in_a_pause(DcsKind::Etcd, &json!(true));
 }

@@ -174,6 +174,7 @@ fn no_pgbouncer_stays_paused_when_the_agent_dies_or_freezes() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn failovers_do_not_wait_and_any_new_primary_ends_a_pause() {
     let (mut cluster, pgbouncer) = one_primary(2, NO_LIMITS);
     let shared = shared_console(&pgbouncer);
@@ -208,6 +209,7 @@ fn failovers_do_not_wait_and_any_new_primary_ends_a_pause() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn another_member_resumes_when_the_pausing_host_and_the_dcs_are_gone() {
     let (mut cluster, pgbouncer) = one_primary(2, NO_LIMITS);
     let shared = shared_console(&pgbouncer);
@@ -246,6 +248,7 @@ fn a_frozen_pgbouncer_delays_no_recovery_and_is_resumed_later() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn what_cannot_be_paused_does_not_prevent_a_restart() {
     let (cluster, pgbouncer) = one_primary(1, NO_LIMITS);
     let server = cluster.members[0].postgres;
@@ -321,6 +324,7 @@ fn balance(servers: Vec<(&'static str, u16)>) -> u16 {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn an_address_that_several_processes_share_is_not_paused() {
     let mut cluster = TestCluster::new(DcsKind::Etcd, 1);
     let (port, hosts) = (free_port(), ["127.0.0.2", "127.0.0.3", "127.0.0.4", "127.0.0.5"]);

@@ -144,6 +144,7 @@ fn primary_since(port: u16) -> Option<Vec<u8>> {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn two_members_go_back_in_time_and_forward_again() {
     let settings = serde_json::json!({"synchronous_mode": true, "failsafe_mode": true, "check_timeline": true});
     let (cluster, primary) = cluster_with_backup(DcsKind::Etcd, 2, &settings);

@@ -73,6 +73,7 @@ struct History {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn a_short_history_is_restored() {
     with_machines(|| run(1, 2, 2));
 }

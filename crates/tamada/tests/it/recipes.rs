@@ -101,6 +101,7 @@ fn both_recipes_restore_an_empty_directory(kind: DcsKind, no_leader: &str) {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn both_recipes_work_over_etcd_with_no_master() {
     both_recipes_restore_an_empty_directory(DcsKind::Etcd, "no_master");
 }
@@ -111,6 +112,7 @@ fn both_recipes_work_over_the_embedded_store_with_no_leader() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn existing_data_is_overwritten_only_with_keep_data_and_only_once() {
     let (mut cluster, target) = with_backups(DcsKind::Etcd, 2);
     cluster.configure(0, &json!({"postgresql": {"remove_data_directory_on_diverged_timelines": true}}));
@@ -169,6 +171,7 @@ fn existing_data_is_overwritten_only_with_keep_data_and_only_once() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn a_recovery_that_stops_keeps_its_data_and_waits() {
     let (mut cluster, target) = with_backups(EMBEDDED, 1);
     let too_late = pgbackrest::now(&cluster, 0);

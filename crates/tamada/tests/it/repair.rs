@@ -162,6 +162,7 @@ fn a_member_with_a_timeline_id_collision_sets_its_data_aside_and_returns() {
 
 /// a restarts onto timeline 2 and fails. Only its history file has reached b and c.
 #[test]
+#[ignore = "make test-all"]
 fn all_members_follow_a_standby_that_had_only_the_history_file_of_a_timeline() {
     let mut cluster = TestCluster::with_short_ttl(DcsKind::Etcd, 3);
     cluster.start(A);
@@ -196,6 +197,7 @@ fn all_members_follow_a_standby_that_had_only_the_history_file_of_a_timeline() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn a_promotion_that_cannot_check_its_timeline_warns_and_continues() {
     let mut cluster = TestCluster::with_short_ttl(DcsKind::Etcd, 2);
     cluster.start(A);

@@ -31,6 +31,7 @@ fn curl(cluster: &TestCluster, pki: &Pki, index: usize, path: &str) -> Option<St
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn a_cluster_moves_to_mutual_tls_by_reload_and_switches_over() {
     let pki = Pki::default();
     pki.issue("member", "not-the-address", "");

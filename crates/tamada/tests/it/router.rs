@@ -324,6 +324,7 @@ fn routing_findings(cluster: &TestCluster) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn a_members_router_waits_for_its_port_and_outlasts_the_dcs() {
     let mut cluster = TestCluster::with_short_ttl(DcsKind::Etcd, 2);
     let ports = Ports::new();

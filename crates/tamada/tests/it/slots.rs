@@ -95,6 +95,7 @@ fn a_slot_with_a_gap_in_its_wal_is_unusable() {
 /// A backup tool has read more of the old leader's WAL than the new leader has. It needs the new timeline from its
 /// start.
 #[test]
+#[ignore = "make test-all"]
 fn a_new_leader_keeps_wal_for_a_slot_that_was_ahead() {
     let mut cluster = TestCluster::with_short_ttl(DcsKind::Etcd, 2);
     cluster.start(0);
@@ -126,6 +127,7 @@ fn a_new_leader_keeps_wal_for_a_slot_that_was_ahead() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn a_member_whose_upstream_is_lost_follows_the_leader_until_it_is_back() {
     let mut cluster = TestCluster::with_short_ttl(DcsKind::Etcd, 3);
     cluster.write_configuration(2, "tags: {replicatefrom: b}");
@@ -150,6 +152,7 @@ fn a_member_whose_upstream_is_lost_follows_the_leader_until_it_is_back() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn a_nostream_member_replays_from_the_archive() {
     let mut cluster = TestCluster::with_short_ttl(DcsKind::Etcd, 2);
     cluster.write_configuration(1, "tags: {nostream: true}");
@@ -171,6 +174,7 @@ fn a_nostream_member_replays_from_the_archive() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn an_invalidated_slot_is_logged_once_and_causes_no_restart() {
     let parameters = json!({"wal_level": "logical", "max_slot_wal_keep_size": "1MB", "wal_keep_size": "0"});
     let mut cluster = with_consumer(&parameters);
@@ -201,6 +205,7 @@ fn an_invalidated_slot_is_logged_once_and_causes_no_restart() {
 
 /// A former primary drops its failover slot, and gets no usable copy while the consumer is stalled.
 #[test]
+#[ignore = "make test-all"]
 fn a_switchover_does_not_lose_a_failover_slot() {
     let Some(programs) = std::env::var_os("TAMADA_TEST_PG17_BIN") else {
         return tamada_testing::skip("TAMADA_TEST_PG17_BIN is not set");

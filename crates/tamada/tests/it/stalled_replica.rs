@@ -9,6 +9,7 @@ use crate::dcs::DcsKind;
 use crate::testbed::disk::Disk;
 
 #[test]
+#[ignore = "make test-all"]
 fn a_replica_that_cannot_write_its_new_upstream_keeps_reporting_and_follows_afterwards() {
     let disk;
     let mut cluster = TestCluster::new(DcsKind::Etcd, 3);

@@ -101,6 +101,7 @@ fn a_leader_whose_disk_hangs_says_so_hands_over_and_rejoins() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn a_stalled_replica_is_no_successor_and_a_manual_failover_fences_a_stopped_postmaster() {
     let mut cluster = TestCluster::new(DcsKind::Etcd, 2);
     cluster.start_all();

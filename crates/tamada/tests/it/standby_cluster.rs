@@ -44,6 +44,7 @@ fn wait_for_slot(source: &TestCluster, index: usize, state: &str) {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn a_standby_leader_names_the_slot_that_its_source_lacks() {
     let source = with_a_row(TestCluster::new(DcsKind::Etcd, 1));
     let mut site = TestCluster::new(DcsKind::Etcd, 1).following(source.members[0].postgres);
@@ -105,6 +106,7 @@ fn a_cluster_follows_another_until_it_is_promoted_and_does_so_again() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn two_clusters_change_places_and_nothing_is_lost() {
     let north = with_a_row(TestCluster::new(DcsKind::Etcd, 1));
     let mut south = TestCluster::new(DcsKind::Etcd, 1).following(north.members[0].postgres);
@@ -199,6 +201,7 @@ fn a_diverged_site_is_refused_until_it_is_reinitialized() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn of_several_hosts_the_primary_is_followed_also_after_a_failover() {
     let mut source = TestCluster::on(Testbed::loopback_addresses(), DcsKind::Etcd, 2, SHORT_TTL);
     let port = source.members[0].postgres;
@@ -242,6 +245,7 @@ done
 "#;
 
 #[test]
+#[ignore = "make test-all"]
 fn a_standby_cluster_uses_a_custom_method_a_slot_and_an_apply_delay() {
     let source = with_a_row(TestCluster::new(DcsKind::Etcd, 1));
     add_slot(&source, 0);
@@ -267,6 +271,7 @@ fn a_standby_cluster_uses_a_custom_method_a_slot_and_an_apply_delay() {
 
 /// While its source changes, the standby leader has no upstream for a moment.
 #[test]
+#[ignore = "make test-all"]
 fn a_delayed_standby_leader_keeps_its_delay_when_its_source_moves() {
     let source = with_a_row(TestCluster::new(DcsKind::Etcd, 1));
     let mut cluster = TestCluster::new(DcsKind::Etcd, 1);
@@ -292,6 +297,7 @@ fn a_delayed_standby_leader_keeps_its_delay_when_its_source_moves() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn a_standby_cluster_runs_from_an_archive_alone() {
     let source = with_a_row(TestCluster::new(DcsKind::Etcd, 1));
     let (archive, backup) = (source.base.join("archive"), source.base.join("backup"));

@@ -60,6 +60,7 @@ fn a_failed_start_stops_a_primary_that_has_no_guard() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn a_failed_start_leaves_a_guarded_paused_or_unidentified_primary_running() {
     let mut cluster = TestCluster::new(DcsKind::Etcd, 1);
     let postmaster = start_primary(&mut cluster);
@@ -94,6 +95,7 @@ fn a_failed_start_leaves_a_guarded_paused_or_unidentified_primary_running() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn a_failed_start_leaves_the_primary_of_a_running_patroni_alone() {
     let mut cluster = TestCluster::new(DcsKind::Etcd, 1);
     cluster.write_configuration(0, GUARD_OFF);

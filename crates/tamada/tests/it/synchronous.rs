@@ -12,6 +12,7 @@ use crate::processes::signal;
 
 over_each_store! {
     a_lost_synchronous_standby_blocks_commits_only_briefly: 3,
+    #[ignore = "make test-all"]
     the_synchronous_standby_is_promoted_with_every_commit: 3,
     with_quorum_commit_the_new_leader_has_every_commit: 3,
 }
@@ -141,6 +142,7 @@ fn commits_go_on_without_a_standby_that_stops_confirming() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn synchronous_standby_names_survives_restarts() {
     let mut cluster = TestCluster::new(DcsKind::Etcd, 2);
     cluster.start_all();
@@ -166,6 +168,7 @@ fn synchronous_standby_names_survives_restarts() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn count_tags_and_lag_select_the_synchronous_standbys() {
     let mut cluster = TestCluster::new(DcsKind::Etcd, 3);
     // The lagging standby must not be replaced as a stalled one, which takes half a ttl.
@@ -252,6 +255,7 @@ fn a_switchover_between_two_databases_commits_nothing_alone() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn a_report_on_the_only_standby_does_not_make_a_new_leader_commit_alone() {
     let mut cluster = TestCluster::new(DcsKind::Etcd, 3);
     cluster.start_all();

@@ -109,6 +109,7 @@ fn rolling_upgrade(dcs: DcsKind) {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn a_cluster_on_the_embedded_store_is_upgraded_member_by_member() {
     rolling_upgrade(DcsKind::Embedded { witnesses: 0 });
 }

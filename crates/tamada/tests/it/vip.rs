@@ -296,6 +296,7 @@ fn copy_with_file_capabilities(cluster: &TestCluster, member: usize) -> std::pat
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn a_missing_capability_is_reported_and_file_capabilities_suffice() {
     with_machines(|| {
         let (mut cluster, owners) = configured_cluster(DcsKind::Etcd, 1, SHORT_TTL);

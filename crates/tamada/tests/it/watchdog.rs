@@ -107,6 +107,7 @@ fn a_leader_keeps_it_alive_until_nothing_can_be_written() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn automatic_mode_uses_an_available_device_until_switched_off() {
     let (cluster, mut pipe) = with_a_pipe("automatic");
     cluster.wait_for_cluster(0);
@@ -117,6 +118,7 @@ fn automatic_mode_uses_an_available_device_until_switched_off() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn while_postgres_stops_it_is_kept_alive_until_no_client_is_left() {
     let (mut cluster, mut pipe) = with_a_pipe("required");
     cluster.wait_for_cluster(0);

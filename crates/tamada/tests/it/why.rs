@@ -83,6 +83,7 @@ fn after_a_crash_of_both_hosts_the_replica_names_the_member_to_start() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn a_silent_host_and_wiped_data_directories_are_explained() {
     let mut cluster = TestCluster::new(DcsKind::Embedded { witnesses: 1 }, 2);
     cluster.start_all();

@@ -90,7 +90,7 @@ fn listed_in(parameter: &SyncNames) -> StandbySet {
     (0..3).filter(|index| parameter.names.contains(&STANDBYS[*index].into())).map(|index| 1 << index).sum()
 }
 
-pub fn all_configs() -> Vec<Config> {
+fn all_configs() -> Vec<Config> {
     let config = |mode, preferred| {
         (1..=3).map(move |count| Config { mode, count, preferred, strict: false, cross_site: CrossSite::Any })
     };
@@ -204,11 +204,17 @@ struct Cycle {
     proof: Proof,
     /// The distinct writes.
     writes: Vec<Option<Write>>,
-    /// For each of [`all_configs`], its index in `writes`.
+    /// For each of the configurations, its index in `writes`.
     by_config: Vec<usize>,
 }
 
 type CycleCache = RwLock<HashMap<(State, StandbySet), Arc<Cycle>>>;
+
+/// The settings among which the operator switches, and the cycles that have been computed for them.
+struct Search {
+    configs: Vec<Config>,
+    cycles: CycleCache,
+}
 
 impl Cycle {
     fn outcome(&self, before: &State, write: usize) -> State {
@@ -250,13 +256,13 @@ impl Leader {
     }
 
     /// Probes PostgreSQL once, and decides for each configuration.
-    fn run_cycle(&mut self, state: &State, connected: StandbySet) -> Cycle {
+    fn run_cycle(&mut self, configs: &[Config], state: &State, connected: StandbySet) -> Cycle {
         let mut probed = state.clone();
         live(Arc::make_mut(&mut self.facts)).replication =
             members(connected).map(|index| state.sender(index)).collect();
         self.probe(&mut probed, RecoveryStatus::Primary { timeline: Timeline::FIRST, flushed: state.wal }, true);
         let (mut writes, mut by_config) = (Vec::new(), Vec::new());
-        for config in all_configs() {
+        for &config in configs {
             let write = self.ask(&probed, config, |view, cluster| next_step(view, cluster).write);
             if let Some(Write::Parameter(names)) = &write {
                 assert!(config.is_enforced_by(names), "{names} with {config:?}: {state:?}");
@@ -271,15 +277,15 @@ impl Leader {
     }
 
     /// The same, computed once for all states that differ only in what the leader cannot observe.
-    fn cycle(&mut self, cache: &CycleCache, state: &State, connected: StandbySet) -> Arc<Cycle> {
+    fn cycle(&mut self, search: &Search, state: &State, connected: StandbySet) -> Arc<Cycle> {
         let mut observable = State { former: None, acknowledged: false, ..state.clone() };
         members(!connected).for_each(|index| observable.has[index] = BEFORE);
         let key = (observable, connected);
-        if let Some(cycle) = cache.read().expect("no worker has panicked").get(&key) {
+        if let Some(cycle) = search.cycles.read().expect("no worker has panicked").get(&key) {
             return Arc::clone(cycle);
         }
-        let cycle = Arc::new(self.run_cycle(&key.0, connected));
-        cache.write().expect("no worker has panicked").insert(key, Arc::clone(&cycle));
+        let cycle = Arc::new(self.run_cycle(&search.configs, &key.0, connected));
+        search.cycles.write().expect("no worker has panicked").insert(key, Arc::clone(&cycle));
         cycle
     }
 
@@ -325,7 +331,7 @@ impl Leader {
     /// more WAL.
     fn settle(
         &mut self,
-        cache: &CycleCache,
+        search: &Search,
         from: &State,
         connected: StandbySet,
         lagging: StandbySet,
@@ -334,7 +340,7 @@ impl Leader {
         let mut state = State { wal: AFTER, ..from.clone() };
         for _ in 0..12 {
             members(connected & !lagging).for_each(|index| state.has[index] = AFTER);
-            let cycle = self.cycle(cache, &state, connected);
+            let cycle = self.cycle(search, &state, connected);
             let next = cycle.outcome(&state, cycle.by_config[config]);
             if next == state {
                 return Some(state);
@@ -350,9 +356,10 @@ fn members(bits: StandbySet) -> impl Iterator<Item = usize> {
 }
 
 /// All reachable states, each with the index of its predecessor. An initial state is its own predecessor.
-fn reachable_states(cache: &CycleCache) -> Vec<(State, usize)> {
+fn reachable_states(search: &Search) -> Vec<(State, usize)> {
     let mut known = HashSet::new();
-    let first = [State::first()].into_iter().chain(promotions()).filter(|state| known.insert(state.clone()));
+    let first =
+        [State::first()].into_iter().chain(promotions(&search.configs)).filter(|state| known.insert(state.clone()));
     let mut states: Vec<(State, usize)> = first.enumerate().map(|(at, state)| (state, at)).collect();
     let mut visited = 0;
     while visited < states.len() {
@@ -360,9 +367,10 @@ fn reachable_states(cache: &CycleCache) -> Vec<(State, usize)> {
             let state = &states[at].0;
             let mut next: Vec<State> = state.events().collect();
             for connected in 0..8 {
-                let cycle = leader.cycle(cache, state, connected);
+                let cycle = leader.cycle(search, state, connected);
                 if at % 100 == 0 {
-                    assert_eq!(*cycle, leader.run_cycle(state, connected), "the cache hides an input: {state:?}");
+                    let uncached = leader.run_cycle(&search.configs, state, connected);
+                    assert_eq!(*cycle, uncached, "the cache hides an input: {state:?}");
                 }
                 next.extend((0..cycle.writes.len()).map(|write| cycle.outcome(state, write)));
             }
@@ -405,14 +413,25 @@ fn path_to(states: &[(State, usize)], mut to: usize) -> String {
 }
 
 #[test]
+fn no_acknowledged_commit_is_lost_in_quorum_mode_without_sites() {
+    let is_plain = |config: &Config| config.mode == SynchronousMode::Quorum && config.cross_site == CrossSite::Any;
+    check_every_state(all_configs().into_iter().filter(is_plain).collect(), 1000);
+}
+
+#[test]
+#[ignore = "make test-all"]
 fn no_acknowledged_commit_is_lost_and_every_state_converges() {
-    let cache = CycleCache::default();
-    let states = reachable_states(&cache);
-    assert!(states.len() > 50_000, "{}", states.len());
+    check_every_state(all_configs(), 50_000);
+}
+
+fn check_every_state(configs: Vec<Config>, fewest_states: usize) {
+    let search = Search { configs, cycles: CycleCache::default() };
+    let states = reachable_states(&search);
+    assert!(states.len() > fewest_states, "{}", states.len());
     for (at, (state, _)) in states.iter().enumerate() {
         assert_eq!(state.unsafe_candidate(), None, "electable without the commit:\n{}", path_to(&states, at));
     }
-    let configs = all_configs();
+    let configs = &search.configs;
     on_all_cores(0..states.len(), |leader, at| {
         // Each state gets five combinations, rotating through all of them.
         for turn in at * 5..at * 5 + 5 {
@@ -421,7 +440,7 @@ fn no_acknowledged_commit_is_lost_and_every_state_converges() {
             // If commits wait for all listed standbys, a lagging one blocks commits by design.
             let lagging = if config.choice(connected).1 { 0 } else { turn / 8 / configs.len() % 8 };
             let context = || format!("{connected:03b} without {lagging:03b}, {config:?}:\n{}", path_to(&states, at));
-            let end = leader.settle(&cache, &states[at].0, connected, lagging, index);
+            let end = leader.settle(&search, &states[at].0, connected, lagging, index);
             let end = end.unwrap_or_else(|| panic!("does not converge: {}", context()));
             check_converged(&end, connected, lagging, config)
                 .unwrap_or_else(|why| panic!("{why}: {end:?}\n{}", context()));

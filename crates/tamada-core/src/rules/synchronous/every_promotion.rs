@@ -5,7 +5,7 @@
 use tamada_model::{LeaderTimeline, MemberName, RecoveryStatus, SyncState, SynchronousMode, Timeline};
 
 use super::before_promotion;
-use super::every_order::{AFTER, BEFORE, Config, Leader, STANDBYS, State, all_configs};
+use super::every_order::{AFTER, BEFORE, Config, Leader, STANDBYS, State};
 
 /// Whether the checkpointer processes the new `synchronous_standby_names` in time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -15,10 +15,10 @@ enum Checkpointer {
 }
 
 /// The states with a as the primary: with d's last commit, and just before a's first.
-pub fn promotions() -> Vec<State> {
+pub fn promotions(configs: &[Config]) -> Vec<State> {
     let mut leader = Leader::new();
     let mut promoted = Vec::new();
-    for config in all_configs() {
+    for &config in configs {
         for inherited in inherited_states(config) {
             for checkpointer in [Checkpointer::Idle, Checkpointer::Busy] {
                 let state = leader.promote(&inherited, checkpointer, config);

@@ -7,6 +7,7 @@ use crate::cluster::SHORT_TTL;
 use crate::dcs::DcsKind;
 
 #[test]
+#[ignore = "make test-all"]
 fn scenario_08_the_agent_of_the_primary_is_killed() {
     run_scenario(8, Needs::Processes, |context| {
         let mut harness = context.cluster(EMBEDDED, SHORT_TTL);
@@ -24,6 +25,7 @@ fn scenario_08_the_agent_of_the_primary_is_killed() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn scenario_01_the_agent_of_the_primary_is_frozen() {
     run_scenario(1, Needs::Processes, |context| {
         frozen_for(&mut context.cluster(EMBEDDED, SHORT_TTL), &[2.0]);

@@ -12,6 +12,7 @@ use crate::testbed::cable::Impairment;
 const LONG: f64 = 3.0;
 
 #[test]
+#[ignore = "make test-all"]
 fn scenario_16_the_network_is_bad() {
     run_scenario(16, Needs::Machines, |context| {
         let Some(mut harness) = context.cluster_with_impairments(EMBEDDED, SHORT_TTL) else { return };

@@ -41,6 +41,7 @@ fn with_hosts(test: impl FnOnce()) {
 
 /// These stages last until the test ends them, so no step can be missed.
 #[test]
+#[ignore = "make test-all"]
 fn a_few_operations_meet() {
     let script = "three backup+switchover reinit+rotate+hba pitr:target+remove+upgrade+switchover+abortpitr";
     with_hosts(|| {

@@ -124,6 +124,7 @@ fn from_the_clients(harness: &mut Harness) {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn scenario_17_a_peer_vanishes_and_no_connection_is_closed() {
     run_scenario(17, Needs::Machines, |context| {
         let mut harness = context.cluster(EMBEDDED, SHORT_TTL);
@@ -156,6 +157,7 @@ fn more_silent_failures(harness: &mut Harness) {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn scenario_20_the_dcs_is_unreachable() {
     run_scenario(20, Needs::Machines, |context| {
         let mut harness = context.cluster(DcsKind::Etcd, SHORT_TTL);

@@ -7,6 +7,7 @@ use crate::cluster::wait;
 use crate::dcs::DcsKind;
 
 #[test]
+#[ignore = "make test-all"]
 fn scenario_35_a_switchover_loses_nothing() {
     run_scenario(35, Needs::Processes, |context| {
         let mut harness = context.cluster(EMBEDDED, STEADY);

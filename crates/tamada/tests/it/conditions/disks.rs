@@ -56,6 +56,7 @@ fn assert_recovered(hosts: &Hosts) {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn disks_that_a_slot_has_filled_recover_by_a_command() {
     on_small_disks("", |hosts, primary| {
         await_value(&hosts, primary, "show max_slot_wal_keep_size", "80MB");
@@ -123,6 +124,7 @@ fn unarchived_wal_leaves_a_full_disk_only_for_the_archive() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn a_former_primary_without_room_for_copies_moves_its_unarchived_wal() {
     assert_moves_its_wal("archive_mode: \"on\", archive_command: \"cp %p ../../archive/%f\", ");
 }
@@ -159,6 +161,7 @@ fn assert_moves_its_wal(parameters: &'static str) {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn an_abandoned_slot_is_given_up_before_it_fills_a_disk() {
     const HAS_SLOT: &str = "select count(*) from pg_replication_slots where slot_name = 'backup'";
     on_small_disks("", |hosts, primary| {
@@ -182,6 +185,7 @@ fn an_abandoned_slot_is_given_up_before_it_fills_a_disk() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn a_lost_logical_slot_is_created_again_only_on_request() {
     const STATE: &str = "select wal_status from pg_replication_slots where slot_name = 'cdc'";
     Hosts::with_a_past(|mut hosts| {

@@ -12,6 +12,7 @@ fn sql(hosts: &Hosts, host: usize, statements: &str) {
 /// A library's relative path is in the data directory, so only the leader has it. The hosts share all else, and the
 /// catalogs are changed to what another host would have written.
 #[test]
+#[ignore = "make test-all"]
 fn differences_are_reported_until_they_are_cured_and_a_switchover_asks() {
     Hosts::with_a_past(|hosts| {
         let primary = leader(&hosts, 0, 1);

@@ -16,6 +16,7 @@ const NEXT_ID: u32 = (1 << 31) - 500_000;
 const NEXT_MULTIXACT: u32 = 1 << 30;
 
 #[test]
+#[ignore = "make test-all"]
 fn a_cluster_without_transaction_ids_switches_over_and_is_cured_as_advised() {
     let mut cluster = TestCluster::with_short_ttl(DcsKind::Etcd, 2);
     cluster.start(0);
@@ -55,6 +56,7 @@ fn a_cluster_without_transaction_ids_switches_over_and_is_cured_as_advised() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn a_damaged_page_on_the_leader_is_cured_without_a_loss() {
     Hosts::with_a_past(|hosts| {
         let name = hosts.wait_for_replicas(0, 1);
@@ -96,6 +98,7 @@ fn backdate_checkpoint(control: &std::path::Path) {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn checkpoints_that_fail_are_reported() {
     let mut cluster = TestCluster::new(DcsKind::Etcd, 1);
     cluster.start(0);

@@ -62,6 +62,7 @@ fn a_leader_without_its_catalog_hands_over_and_is_cloned_once_its_directory_is_e
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn a_cause_that_replicates_moves_the_lock_only_when_the_leader_is_lost() {
     let mut cluster = TestCluster::new(DcsKind::Etcd, 2);
     cluster.start_all();
@@ -90,6 +91,7 @@ fn a_cause_that_replicates_moves_the_lock_only_when_the_leader_is_lost() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn locks_full_slots_and_a_replicas_crashes_are_events_and_leave_the_leader_alone() {
     let mut cluster = TestCluster::new(DcsKind::Etcd, 3);
     cluster.start(0);
@@ -135,6 +137,7 @@ fn locks_full_slots_and_a_replicas_crashes_are_events_and_leave_the_leader_alone
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn a_hang_causes_one_restart_and_crashes_of_every_primary_one_failover() {
     Hosts::with_a_past(|hosts| {
         let name = hosts.wait_for_replicas(0, 1);

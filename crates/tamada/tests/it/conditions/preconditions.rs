@@ -26,6 +26,7 @@ fn wait_for_doctor(cluster: &TestCluster, text: &str) {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn a_filling_etcd_and_a_virtual_ip_on_another_host_are_reported() {
     with_machines(|| {
         let (mut cluster, _owners) = vip::configured_cluster(DcsKind::Etcd, 2, TIMING);
@@ -86,6 +87,7 @@ fn restart_consul(cluster: &mut TestCluster, leaves: bool) {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn a_consul_agent_that_would_leave_and_unsafe_parameters_are_reported() {
     let mut cluster = TestCluster::new(DcsKind::Server(start_consul), 1);
     cluster.set_timing(TIMING);

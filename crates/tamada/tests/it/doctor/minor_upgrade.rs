@@ -11,6 +11,7 @@ fn runs_the_copy(hosts: &Hosts, host: usize) -> bool {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn a_rolling_restart_leaves_every_member_on_the_installed_binary() {
     Hosts::with_a_past(|mut hosts| {
         let bin = pg_bin().display().to_string();

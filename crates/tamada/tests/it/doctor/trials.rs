@@ -41,6 +41,7 @@ fn finds(cluster: &TestCluster, expected: &[&[&str]]) {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn wrong_credentials_and_a_lost_member_are_found() {
     Hosts::with_a_past(|mut hosts| {
         hosts.wait_until_healthy(2);
@@ -113,6 +114,7 @@ fn cluster_with_a_backup() -> (TestCluster, usize, usize) {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn a_replica_that_could_not_archive_or_admits_other_clients_is_found() {
     let (cluster, leader, replica) = cluster_with_a_backup();
     let edit = |index, from: &str, to: &str| {

@@ -16,6 +16,7 @@ const DISK_BYTES: u64 = 64 << 20;
 const FULL: &str = "the disk of the embedded store is full";
 
 #[test]
+#[ignore = "make test-all"]
 fn a_followers_full_disk_does_not_block_the_other_voters() {
     with_machines(|| one_disk_fills("full1", |leader| (leader + 1) % 3));
 }
@@ -40,6 +41,7 @@ fn one_disk_fills(name: &str, choose: fn(usize) -> usize) {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn full_disks_of_all_voters_stop_the_store_until_there_is_room() {
     with_machines(|| {
         let mut voters = with_small_disks("full3", 3);

@@ -15,6 +15,7 @@ fn three_voters_are_killed_in_turn() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn five_voters_are_killed_in_turn_two_at_once() {
     killed_in_turn("killed5", 5, 2);
 }
@@ -36,6 +37,7 @@ fn killed_in_turn(name: &str, count: usize, at_once: usize) {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn each_leader_is_killed_and_killed_again_when_it_is_back() {
     let mut voters = Voters::on_loopback("leaders", 3);
     let mut leader = voters.start_all();
@@ -86,6 +88,7 @@ fn a_frozen_leader_is_replaced_and_serves_no_stale_reads() {
 
 /// The pauses are too short for an election, and must not expire any lease.
 #[test]
+#[ignore = "make test-all"]
 fn a_leader_is_frozen_for_a_moment_again_and_again() {
     let mut voters = Voters::on_loopback("moment", 3);
     voters.start_all();
@@ -101,12 +104,14 @@ fn a_leader_is_frozen_for_a_moment_again_and_again() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn three_voters_go_down_and_come_back_in_every_order() {
     let orders = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]];
     down_and_up("orders3", 3, orders.map(Vec::from));
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn five_voters_go_down_and_come_back_in_some_orders() {
     let mut rng = fastrand::Rng::with_seed(5);
     let orders = [(); 3].map(|()| {

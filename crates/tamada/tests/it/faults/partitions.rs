@@ -21,6 +21,7 @@ fn run_with_workload(count: usize, seed: u64, inject: impl FnOnce(&mut Voters, &
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn any_two_of_three_are_cut_off_from_each_other() {
     run_with_workload(3, 11, |voters, work| {
         for (a, b) in [(0, 1), (1, 2), (2, 0)] {
@@ -46,6 +47,7 @@ fn one_way_is_cut_in_each_direction() {
 
 /// The old leader's clients still reach it, and must not get stale reads.
 #[test]
+#[ignore = "make test-all"]
 fn the_leader_is_cut_off_from_the_others_but_not_from_its_clients() {
     run_with_workload(3, 13, |voters, work| {
         for _ in voters.all() {
@@ -77,6 +79,7 @@ fn the_leader_is_cut_off_from_everybody() {
 
 /// The leader still receives messages.
 #[test]
+#[ignore = "make test-all"]
 fn messages_from_the_leader_are_dropped() {
     run_with_workload(3, 15, |voters, work| {
         let leader = voters.wait_for_healthy();
@@ -87,6 +90,7 @@ fn messages_from_the_leader_are_dropped() {
 
 /// The leader's own messages still arrive.
 #[test]
+#[ignore = "make test-all"]
 fn messages_to_the_leader_are_dropped() {
     run_with_workload(3, 20, |voters, work| {
         let leader = voters.wait_for_healthy();
@@ -97,6 +101,7 @@ fn messages_to_the_leader_are_dropped() {
 
 /// The leader reaches only one other voter, and so has no majority. That voter reaches all, and must start an election.
 #[test]
+#[ignore = "make test-all"]
 fn the_only_voter_that_reaches_all_others_becomes_leader() {
     run_with_workload(5, 21, |voters, work| {
         let leader = voters.wait_for_healthy();
@@ -111,6 +116,7 @@ fn the_only_voter_that_reaches_all_others_becomes_leader() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn five_are_partitioned_into_two_and_three() {
     run_with_workload(5, 16, |voters, work| {
         for seed in 0..3 {
@@ -128,6 +134,7 @@ fn five_are_partitioned_into_two_and_three() {
 
 /// Each voter reaches two others, and no three voters all reach each other.
 #[test]
+#[ignore = "make test-all"]
 fn five_reach_only_their_neighbours_in_a_ring() {
     run_with_workload(5, 17, |voters, work| {
         for index in voters.all() {
@@ -138,6 +145,7 @@ fn five_reach_only_their_neighbours_in_a_ring() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn the_network_comes_and_goes() {
     run_with_workload(3, 18, |voters, work| {
         let mut rng = fastrand::Rng::with_seed(18);

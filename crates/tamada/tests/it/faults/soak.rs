@@ -43,6 +43,7 @@ enum Fault {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn random_faults() {
     with_machines(|| {
         let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());

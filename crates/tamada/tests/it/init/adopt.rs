@@ -144,6 +144,7 @@ fn a_debian_server_waits_for_the_voters_restarts_once_and_can_be_rewound() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn a_rhel_server_keeps_its_logins_through_a_failed_and_an_interrupted_takeover() {
     on_hosts(3, |mut hosts| {
         start_old_server(&hosts, RHEL);

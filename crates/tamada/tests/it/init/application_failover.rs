@@ -20,6 +20,7 @@ fn write(hosts: &Hosts) -> usize {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn an_application_follows_a_switchover_a_new_member_and_a_lost_leader() {
     on_hosts(5, |mut hosts| {
         let init = "tamada init --name main db1=10.0.0.1 db2=10.0.0.2 --witness 10.0.0.3 --clients 10.9.0.0/24";

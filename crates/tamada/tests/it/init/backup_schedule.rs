@@ -109,6 +109,7 @@ fn a_backup_is_taken_once_although_its_agent_is_killed() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn a_scheduled_backup_survives_a_switchover_and_a_failover() {
     Hosts::with_a_past(|mut hosts| {
         let leader = set_up(&hosts);

@@ -11,6 +11,7 @@ fn settings(hosts: &Hosts, host: usize) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn the_printed_settings_verify_the_server_and_end_a_hang() {
     Hosts::with_a_past(|mut hosts| {
         let leader = usize::from(hosts.wait_for_replicas(0, 1) == "db2");

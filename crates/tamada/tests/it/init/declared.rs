@@ -62,6 +62,7 @@ fn refusals_change_nothing(hosts: &Hosts) {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn a_file_is_checked_applied_everywhere_and_changes_nothing_the_second_time() {
     Hosts::with_a_past(|mut hosts| {
         refusals_change_nothing(&hosts);

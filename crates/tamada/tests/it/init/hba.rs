@@ -31,6 +31,7 @@ fn prints(hosts: &Hosts, host: usize, command: &str, expected: &str) {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn rules_are_checked_loaded_everywhere_and_follow_the_membership() {
     Hosts::with_a_past(|mut hosts| {
         let config = hosts.succeeds(0, "tamadactl show-config");
@@ -125,6 +126,7 @@ fn add_db4(hosts: &mut Hosts) {
 const MIGRATE: &str = "tamada init migrate --config-dir $PWD/etc";
 
 #[test]
+#[ignore = "make test-all"]
 fn a_released_cluster_is_migrated_while_it_serves_and_then_extended() {
     on_hosts(5, |mut hosts| {
         start_released(&mut hosts);
@@ -231,6 +233,7 @@ fn a_released_cluster_is_extended_before_it_is_migrated() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn the_rules_that_a_router_lets_clients_past_are_reported() {
     on_hosts(3, |mut hosts| {
         hosts.succeeds(0, "tamada init --name main db1=10.0.0.1 db2=10.0.0.2 --witness 10.0.0.3");

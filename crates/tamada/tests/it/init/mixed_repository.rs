@@ -39,6 +39,7 @@ fn restored_rows(hosts: &mut Hosts) -> String {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn a_mixed_repository_restores_production_and_is_left_with_one_command() {
     on_hosts(2, |mut hosts| {
         let repo = directory(&hosts, "repo");

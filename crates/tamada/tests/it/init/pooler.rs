@@ -211,6 +211,7 @@ fn later_databases_are_served_and_their_dumps_stay_clean(hosts: &Hosts) {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn a_pooler_gets_only_ordinary_users_and_only_while_it_is_registered() {
     let Some(recent) = recent() else { return };
     on_hosts(4, |mut hosts| {

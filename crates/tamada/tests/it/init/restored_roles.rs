@@ -46,6 +46,7 @@ fn go_back(hosts: &Hosts, host: usize, time: &str, former: &[String; 3]) {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn a_recovery_to_before_a_rotation_keeps_the_new_passwords() {
     Hosts::with_a_past(|hosts| {
         let (_, time) = back_up_and_write(&hosts, 0);
@@ -61,6 +62,7 @@ fn a_recovery_to_before_a_rotation_keeps_the_new_passwords() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn a_rebuilt_cluster_goes_back_to_before_its_loss() {
     Hosts::with_a_past(|mut hosts| {
         let (repo, time) = back_up_and_write(&hosts, 0);
@@ -80,6 +82,7 @@ fn a_rebuilt_cluster_goes_back_to_before_its_loss() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn an_adopted_cluster_goes_back_to_before_its_adoption() {
     on_hosts(3, |mut hosts| {
         let sql = |hosts: &Hosts, host, sql: &str| {

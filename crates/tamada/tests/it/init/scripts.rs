@@ -18,6 +18,7 @@ pub fn changes_once(hosts: &Hosts, command: &str) {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn the_second_run_changes_nothing() {
     Hosts::with_a_past(|hosts| {
         assert!(!changes(&hosts, "tamadactl notify webhook --remove"));

@@ -152,6 +152,7 @@ fn a_subscription_that_waits_for_the_standby_misses_nothing() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn the_wal_that_a_subscription_has_missed_is_reported_until_it_is_made_again() {
     on_hosts(4, |mut hosts| {
         let first = subscribe(&mut hosts, 15);

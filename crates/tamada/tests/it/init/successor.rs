@@ -102,6 +102,7 @@ fn install_tries_what_a_restore_needs() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn replaced_hosts_create_a_database_only_on_request() {
     on_hosts(3, |mut hosts| {
         let names = ["db1", "db2", "witness"];

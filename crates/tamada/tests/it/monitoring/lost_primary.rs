@@ -14,6 +14,7 @@ fn overview(hosts: &Hosts, host: usize, what: &str, condition: impl Fn(&Value) -
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn a_failover_makes_the_headline_and_the_lost_host_stays_until_it_is_removed() {
     Hosts::with_a_past(|mut hosts| {
         let name = hosts.wait_for_replicas(0, 1);

@@ -101,6 +101,7 @@ fn connections_are_held_from_the_end_of_pgbouncers_pause_until_a_primary_is_back
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn members_that_are_cut_off_get_no_clients_although_the_router_reaches_them() {
     with_machines(|| {
         let testbed = Testbed::separate_machines(5);

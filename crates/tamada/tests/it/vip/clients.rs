@@ -103,6 +103,7 @@ fn a_statement_on_a_lost_host_fails_within_two_seconds_of_the_move() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn any_member_that_has_the_list_is_enough_for_any_address_and_port() {
     with_machines(|| {
         let (mut cluster, owners) = configured_cluster(DcsKind::Etcd, 3, SHORT_TTL);
@@ -161,6 +162,7 @@ fn any_member_that_has_the_list_is_enough_for_any_address_and_port() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn a_switchover_ends_the_connections_that_outlast_postgresql() {
     with_machines(|| {
         let timing = Timing { ttl: 30, loop_wait: 1, retry_timeout: 5 };
@@ -177,6 +179,7 @@ fn a_switchover_ends_the_connections_that_outlast_postgresql() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn in_a_cloud_the_resets_wait_until_the_provider_has_moved_the_address() {
     with_machines(|| {
         let timing = Timing { ttl: 30, loop_wait: 1, retry_timeout: 5 };

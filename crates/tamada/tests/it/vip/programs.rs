@@ -94,6 +94,7 @@ fn is_running(pid: i32) -> bool {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn commands_repair_the_address_and_never_outlive_the_lease() {
     Hosts::with_a_past(|mut hosts| {
         let home = hosts.home(3);

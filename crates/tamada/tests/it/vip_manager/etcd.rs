@@ -89,6 +89,7 @@ fn the_address_follows_the_key() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn each_policy_applies_while_etcd_hangs_or_is_down() {
     with_machines(|| {
         let mut cluster = host_and_etcd();
