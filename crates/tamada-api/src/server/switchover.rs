@@ -47,19 +47,19 @@ impl<D: AgentHandle> Server<D> {
         if immediate {
             self.await_current_keys(kind, &request).await;
         }
-        let report = self.agent.report();
-        let cluster = report.cluster.clone().filter(|_| report.is_fresh(self.agent.now().mono));
-        // The request cannot be checked without a recent view of the cluster.
-        let cluster = cluster.ok_or(ApiResponse::ErrorPage(StatusCode::SERVICE_UNAVAILABLE))?;
-        check_operations(kind, &cluster)?;
+        let (report, cluster) = self.recent_cluster()?;
+        if kind == FailoverKind::Switchover {
+            check_operations(&cluster)?;
+        }
         if let Some(Err(obstacle)) = request.site.as_ref().map(|site| cluster.check_switchover_to(site)) {
             let refusal = format!("switchover is not possible: {obstacle}");
             return Err(ApiResponse::text(StatusCode::PRECONDITION_FAILED, refusal));
         }
         if immediate {
             self.check_feasible(kind, &request, &report, &cluster).await?;
-            // One may have begun while a slow candidate was awaited.
-            check_operations(kind, self.agent.report().cluster.as_ref().unwrap_or(&cluster))?;
+            if kind == FailoverKind::Switchover {
+                check_unchanged(&cluster, &*self.recent_cluster()?.1)?;
+            }
         }
         // A failover does not wait for the Citus coordinator.
         let group = self.agent.citus().filter(|_| kind == FailoverKind::Switchover).map(|citus| citus.group.into());
@@ -89,6 +89,13 @@ impl<D: AgentHandle> Server<D> {
             Outcome::Withdrawn => self.explain_failure(&request, &cluster).await,
             Outcome::Pending => ApiResponse::text(StatusCode::SERVICE_UNAVAILABLE, pending.unknown()).indeterminate(),
         })
+    }
+
+    /// A request cannot be checked without a recent view of the cluster.
+    fn recent_cluster(&self) -> Result<(Arc<Report>, Arc<Cluster>), ApiResponse> {
+        let report = self.agent.report();
+        let cluster = report.cluster.clone().filter(|_| report.is_fresh(self.agent.now().mono));
+        Ok((report, cluster.ok_or(ApiResponse::ErrorPage(StatusCode::SERVICE_UNAVAILABLE))?))
     }
 
     /// The client may have seen a new leader or synchronous standby before this agent has read it. So keys that rule
@@ -147,12 +154,23 @@ impl<D: AgentHandle> Server<D> {
 }
 
 /// Refuses a switchover during an operation that rules it out.
-fn check_operations(kind: FailoverKind, cluster: &Cluster) -> Result<(), ApiResponse> {
-    let Some(blocker) = cluster.blocker(Action::Switchover).filter(|_| kind == FailoverKind::Switchover) else {
-        return Ok(());
-    };
+fn check_operations(cluster: &Cluster) -> Result<(), ApiResponse> {
+    let Some(blocker) = cluster.blocker(Action::Switchover) else { return Ok(()) };
     let refusal = ApiResponse::text(StatusCode::PRECONDITION_FAILED, blocker.ongoing.text());
     Err(ApiResponse::WithWarnings(Box::new(refusal), vec![blocker.to_string()]))
+}
+
+/// After the wait for a slow candidate, a switchover must neither pass a failover off as its own success, nor replace a
+/// later request.
+fn check_unchanged(before: &Cluster, now: &Cluster) -> Result<(), ApiResponse> {
+    let refusal = if now.leader_name() != before.leader_name() {
+        "leader name does not match"
+    } else if now.failover.is_some() && now.failover != before.failover {
+        "switchover is not possible: another switchover or failover has been requested meanwhile"
+    } else {
+        return check_operations(now);
+    };
+    Err(ApiResponse::text(StatusCode::PRECONDITION_FAILED, refusal))
 }
 
 #[derive(Clone, PartialEq, Debug, Default)]
