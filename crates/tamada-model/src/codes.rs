@@ -408,8 +408,8 @@ codes! {
         "Sites are in use, and its site is unknown."),
     SiteMisspelled "site-misspelled" doctor(Lasting, "warning", "The names of two sites differ only in case."),
     PeerUnreachable "peer-unreachable" doctor(Settled, "warning",
-        "A member cannot reach the REST API or the PostgreSQL port of another within 6 s. A host that neither \
-         `tamadactl` nor any member reaches is only `agent-unreachable`."),
+        "A member cannot reach the REST API or the PostgreSQL port of another within 2 s, or 6 s if it is asked \
+         again. A host that neither `tamadactl` nor any member reaches is only `agent-unreachable`."),
     DcsUnreachableFromMember "dcs-unreachable-from-member" doctor(Event(EventKind::DcsLost), "warning",
         "A member has not read the DCS for `ttl`."),
     LoginFails "login-fails" doctor(Settled, "warning",

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tamada_model::PeerResponse;
-use tamada_wire::diagnostics::{Diagnostics, Trials};
+use tamada_wire::diagnostics::{Diagnostics, Verdict};
 
 use super::observe::{MemberFacts, elapsed};
 
@@ -18,10 +18,12 @@ pub(super) fn was_too_busy(member: &MemberFacts, all: &[MemberFacts]) -> bool {
 
 fn has_timed_out(facts: &Diagnostics) -> bool {
     let restricted = facts.restricted.as_ref();
+    let mut logins = restricted.iter().flat_map(|it| &it.trials).flat_map(|trials| &trials.logins);
     let is_incomplete = facts.server.is_err()
         || facts.host.is_err()
         || facts.peers.iter().any(|peer| peer.rest_error.is_some() || peer.postgres_error.is_some())
         || restricted.and_then(|it| it.hba_rules.as_ref()).is_some_and(|rules| rules.0.is_err())
-        || restricted.and_then(|it| it.trials.as_ref()).is_some_and(Trials::lack_a_verdict);
+        // The trial of archiving is no evidence, because it also times out if the archive hangs.
+        || logins.any(|login| login.trial.verdict == Verdict::Unknown);
     is_incomplete && elapsed(facts.received_at, facts.sent_at) >= MEMBERS_TIMEOUT
 }
