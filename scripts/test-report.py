@@ -1,9 +1,10 @@
 #!/usr/bin/env python3
 """The end of `make test`: where its time went, why each failed test failed, and what did not run.
 
-Usage: test-report.py DIRECTORY
+Usage: test-report.py DIRECTORY FEATURE
 
-It reads these files there, and writes each test's times to times.tsv:
+FEATURE is empty unless only its tests have run.
+It reads these files in DIRECTORY, and writes each test's times to times.tsv:
 
   phases.tsv      for each phase: the time at its end, the first line of /proc/stat at that time, and its name
   junit.xml       nextest's report
@@ -119,10 +120,11 @@ def print_failures(tests: list[Test]) -> None:
             print(panic.group()[:1500] if panic else "It did not panic; see its output above.")
 
 
-def print_summary(tests: list[Test], directory: Path) -> None:
+def print_summary(tests: list[Test], directory: Path, feature: str) -> None:
     suites = json.loads((directory / "list.json").read_text())["rust-suites"].values()
-    matches = [test["filter-match"] for suite in suites for test in suite["testcases"].values()]
-    left_out = Counter(match.get("reason") for match in matches)
+    listed, rows = [test for suite in suites for test in suite["testcases"].items()], features.modules()
+    wanted = [test for name, test in listed if not feature or features.feature_of(name, rows) == feature]
+    left_out = Counter(test["filter-match"].get("reason") for test in wanted)
     passed = [test for test in tests if not test.has_failed]
     skips = Counter(found[1] for test in passed if (found := SKIPPED.search(test.output)))
     ran, failed = len(tests) - skips.total(), len(tests) - len(passed)
@@ -140,12 +142,12 @@ def print_summary(tests: list[Test], directory: Path) -> None:
 
 
 def main() -> None:
-    (directory,) = map(Path, sys.argv[1:])
+    directory, feature = Path(sys.argv[1]), sys.argv[2]
     tests = read_tests(directory / "junit.xml")
     print_phases(directory / "phases.tsv")
     print_times(tests, directory / "times.tsv")
     print_failures(tests)
-    print_summary(tests, directory)
+    print_summary(tests, directory, feature)
 
 
 if __name__ == "__main__":

@@ -26,7 +26,8 @@ keep_clusters_in_memory
 tests_environment
 
 target=${CARGO_TARGET_DIR:-target}
-results=$target/nextest/default
+# nextest writes there, whatever CARGO_TARGET_DIR says.
+results=target/nextest/default
 rm -rf "$results"
 mkdir -p "$results"
 export TAMADA_NOT_TESTED=$results/not-tested.txt
@@ -80,7 +81,7 @@ lints=$!
 
 result=0
 # Whole clusters mostly wait; a test takes two places, and more if it computes (.config/nextest.toml).
-cargo nextest run --config "$runner" --test-threads $((6 * $(nproc))) "${selection[@]}" || result=$?
+cargo nextest run --no-tests=warn --config "$runner" --test-threads $((6 * $(nproc))) "${selection[@]}" || result=$?
 phase_ends "the tests, and linters beside them"
 if [ -z "$feature" ]; then
   # After the others, because it keeps both cores busy, and allows no stray error.
@@ -93,5 +94,5 @@ if [ -z "$feature" ]; then
   fi
   phase_ends "the rest of the linters"
 fi
-step python3 -B scripts/test-report.py "$results"
+step python3 -B scripts/test-report.py "$results" "$feature"
 exit "$result"
