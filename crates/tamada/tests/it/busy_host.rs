@@ -6,6 +6,19 @@ use crate::cluster::{TestCluster, poll_for, wait};
 use crate::dcs::DcsKind;
 use crate::processes::is_frozen;
 
+/// Locks a view that only the diagnostics read, until a second session waits for it. `LOCK` would also lock the view's
+/// tables, which every login needs.
+const DELAY_ONE_QUERY: &str = "begin;
+    set allow_system_table_mods = on;
+    alter view pg_stat_archiver rename to locked;
+    do $$ declare seen int[] := '{}'; begin
+        while cardinality(seen) < 2 loop
+            perform pg_sleep(0.02);
+            seen := array(select unnest(seen) union select pid from pg_locks where not granted);
+        end loop;
+    end $$;
+    rollback";
+
 #[test]
 fn a_switchover_and_doctor_wait_for_slow_responses() {
     let mut cluster = TestCluster::new(DcsKind::Etcd, 2);
@@ -20,24 +33,30 @@ fn a_switchover_and_doctor_wait_for_slow_responses() {
     wait("the leader lists its replica", || cluster.get(leader, "/cluster")?.1.find("streaming"));
     wait("doctor checks everything", || unchecked().is_empty().then_some(()));
 
-    // Only the diagnostics read this view. `LOCK` would also lock its tables, which every login needs.
-    let lock = "begin; set allow_system_table_mods = on; alter view pg_prepared_xacts rename to locked";
     std::thread::scope(|scope| {
-        scope.spawn(|| cluster.sql(leader, &format!("{lock}; select pg_sleep(3); rollback")).unwrap());
-        wait("the view is locked", || {
-            cluster
-                .sql(leader, "select 'locked' from pg_stat_activity where wait_event = 'PgSleep'")
-                .ok()?
-                .find("locked")
-        });
+        scope.spawn(|| cluster.sql(leader, DELAY_ONE_QUERY).unwrap());
+        let is_locked = "select 'locked' from pg_stat_activity where wait_event = 'PgSleep'";
+        wait("the view is locked", || cluster.sql(leader, is_locked).ok()?.find("locked"));
         assert_eq!(unchecked(), [""; 0]);
     });
 
-    cluster.freeze_agent(candidate);
-    wait("the agent is frozen", || is_frozen(cluster.members[candidate].agent_pid()?).then_some(()));
-    let response = cluster.start_switchover(leader, candidate);
-    assert_eq!(poll_for(Duration::from_secs(3), || response.try_recv().ok()), None);
-    cluster.thaw_agent(candidate);
-    let (code, body) = response.recv().unwrap().unwrap();
+    let switch_over_slowly = |meanwhile: &dyn Fn()| {
+        cluster.freeze_agent(candidate);
+        wait("the agent is frozen", || is_frozen(cluster.members[candidate].agent_pid()?).then_some(()));
+        let response = cluster.start_switchover(leader, candidate);
+        assert_eq!(poll_for(Duration::from_secs(3), || response.try_recv().ok()), None);
+        meanwhile();
+        cluster.thaw_agent(candidate);
+        response.recv().unwrap().unwrap()
+    };
+    let shows = |text| wait(text, || cluster.get(leader, "/cluster")?.1.find(text));
+    let (code, body) = switch_over_slowly(&|| {
+        let later =
+            serde_json::json!({"leader": cluster.members[leader].name, "scheduled_at": "2099-01-01T00:00+01:00"});
+        assert_eq!(cluster.post(leader, "/switchover", &later.to_string()).unwrap().0, 202);
+        shows("scheduled_switchover");
+    });
+    assert!(code == 412 && body.contains("has been requested meanwhile"), "{code} {body}");
+    let (code, body) = switch_over_slowly(&|| ());
     assert_eq!((code, cluster.wait_for_cluster(1)), (200, candidate), "{body}");
 }

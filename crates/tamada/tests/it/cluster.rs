@@ -56,7 +56,7 @@ pub struct Timing {
 }
 
 /// A leader may stall for ten seconds before it demotes itself.
-const DEFAULT_TIMING: Timing = Timing { ttl: 15, loop_wait: 1, retry_timeout: 5 };
+pub const DEFAULT_TIMING: Timing = Timing { ttl: 15, loop_wait: 1, retry_timeout: 5 };
 /// A leader may stall for three seconds.
 pub const SHORT_TTL: Timing = Timing { ttl: 5, loop_wait: 1, retry_timeout: 2 };
 
@@ -147,7 +147,7 @@ impl TestCluster {
         Self::on(Testbed::loopback(), kind, count, DEFAULT_TIMING)
     }
 
-    /// The same with leases that expire quickly.
+    /// The same for a test about leases, which expire quickly.
     pub fn with_short_ttl(kind: DcsKind, count: usize) -> Self {
         Self::on(Testbed::loopback(), kind, count, SHORT_TTL)
     }

@@ -104,7 +104,7 @@ fn a_drills_timeline_is_reported_and_never_followed() {
     cluster.start(1);
     wait("b has the cluster's rows", || rows(&cluster, 1).filter(|rows| rows == "{1,2,3}"));
     cluster.wait_for_cluster(1);
-    wait("b is promoted", || cluster.ctl(0, &["switchover", "--force"]).0.contains("Successfully").then_some(()));
+    ctl(&cluster, &["switchover", "--force"], &["Successfully"]);
     assert_eq!(cluster.wait_for_cluster(1), 1);
     cluster.sql(1, "insert into t values (4)").unwrap();
     assert!(pgbackrest::archive_wal(&cluster, 1).starts_with("00000003"));

@@ -196,7 +196,7 @@ pub fn live_and_dead_members_are_removed(mut cluster: TestCluster) {
 #[test]
 #[ignore = "make test-all"]
 fn live_and_dead_members_are_removed_on_etcd() {
-    live_and_dead_members_are_removed(TestCluster::with_short_ttl(DcsKind::Etcd, 3));
+    live_and_dead_members_are_removed(TestCluster::new(DcsKind::Etcd, 3));
 }
 
 #[test]

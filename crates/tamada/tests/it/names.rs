@@ -97,7 +97,7 @@ fn rename(cluster: &mut TestCluster, index: usize, name: &str) {
 
 fn members_are_renamed_in_a_pause(kind: DcsKind, mode: &Value) {
     let settings = json!({"synchronous_mode": mode, "synchronous_mode_strict": true, "failsafe_mode": true});
-    let mut cluster = synchronous_pair(TestCluster::with_short_ttl(kind, 2), &settings);
+    let mut cluster = synchronous_pair(TestCluster::new(kind, 2), &settings);
     let postmasters = [cluster.postmaster(0), cluster.postmaster(1)];
     assert_eq!(cluster.ctl(0, &["pause", "--wait"]).1, Some(0));
     rename(&mut cluster, 0, "first");

@@ -14,7 +14,7 @@ const RUNNING: &str = "Running custom bootstrap script";
 
 /// Starts member a, and archives the rows 1 (in an incremental backup), 2 and 3. Returns a time between 2 and 3.
 fn with_backups(kind: DcsKind, members: usize) -> (TestCluster, String) {
-    let mut cluster = TestCluster::with_short_ttl(kind, members);
+    let mut cluster = TestCluster::new(kind, members);
     pgbackrest::configure(&mut cluster);
     cluster.start(0);
     cluster.wait_for_cluster(0);

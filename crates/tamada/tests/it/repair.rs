@@ -47,7 +47,7 @@ fn wait_for_why(cluster: &TestCluster, index: usize, code: &str, part: &str) -> 
 /// b is a former primary that is rewound and then lacks the WAL to become consistent. c is a replica on b's timeline.
 #[test]
 fn members_that_return_after_their_wal_is_gone_use_the_archive_or_are_cloned() {
-    let mut cluster = TestCluster::with_short_ttl(DcsKind::Etcd, 3);
+    let mut cluster = TestCluster::new(DcsKind::Etcd, 3);
     pgbackrest::configure(&mut cluster);
     let backup_section = std::mem::take(&mut cluster.members[B].sections);
     cluster.members[C].sections.clear();
@@ -96,7 +96,7 @@ fn members_that_return_after_their_wal_is_gone_use_the_archive_or_are_cloned() {
 #[ignore = "make test-all"]
 fn diverged_data_is_kept_while_a_rewind_is_refused_and_replaced_once_one_has_ruined_it() {
     const FUNCTION: &str = "function pg_ls_dir(text, boolean, boolean)";
-    let mut cluster = TestCluster::with_short_ttl(DcsKind::Etcd, 2);
+    let mut cluster = TestCluster::new(DcsKind::Etcd, 2);
     let (script, ruin) = (cluster.base.join("pg_rewind"), cluster.base.join("ruin"));
     // While `ruin` exists, it fails like a pg_rewind that loses its connection after it has emptied a file.
     let text = format!(
@@ -137,7 +137,7 @@ fn diverged_data_is_kept_while_a_rewind_is_refused_and_replaced_once_one_has_rui
 /// a is promoted by hand to timeline 2, commits and fails. The DCS knows nothing of that, and b takes the same ID.
 #[test]
 fn a_member_with_a_timeline_id_collision_sets_its_data_aside_and_returns() {
-    let mut cluster = TestCluster::with_short_ttl(DcsKind::Etcd, 2);
+    let mut cluster = TestCluster::new(DcsKind::Etcd, 2);
     cluster.start(A);
     cluster.wait_for_cluster(0);
     cluster.configure(A, &json!({"maximum_lag_on_failover": 1 << 30, "auto_reinitialize": true}));
@@ -164,7 +164,7 @@ fn a_member_with_a_timeline_id_collision_sets_its_data_aside_and_returns() {
 #[test]
 #[ignore = "make test-all"]
 fn all_members_follow_a_standby_that_had_only_the_history_file_of_a_timeline() {
-    let mut cluster = TestCluster::with_short_ttl(DcsKind::Etcd, 3);
+    let mut cluster = TestCluster::new(DcsKind::Etcd, 3);
     cluster.start(A);
     cluster.wait_for_cluster(0);
     [B, C].into_iter().for_each(|member| cluster.start(member));
@@ -199,7 +199,7 @@ fn all_members_follow_a_standby_that_had_only_the_history_file_of_a_timeline() {
 #[test]
 #[ignore = "make test-all"]
 fn a_promotion_that_cannot_check_its_timeline_warns_and_continues() {
-    let mut cluster = TestCluster::with_short_ttl(DcsKind::Etcd, 2);
+    let mut cluster = TestCluster::new(DcsKind::Etcd, 2);
     cluster.start(A);
     cluster.wait_for_cluster(0);
     cluster.write_configuration(B, "  bin_name: {pg_waldump: missing-waldump}");

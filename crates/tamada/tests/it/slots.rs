@@ -21,7 +21,7 @@ fn has_slot(cluster: &TestCluster, index: usize) -> Option<()> {
 
 /// Starts the first member, with a permanent logical slot.
 fn with_consumer(parameters: &Value) -> TestCluster {
-    let mut cluster = TestCluster::with_short_ttl(DcsKind::Etcd, 2);
+    let mut cluster = TestCluster::new(DcsKind::Etcd, 2);
     cluster.start(0);
     cluster.wait_for_cluster(0);
     let slot = json!({"type": "logical", "database": "postgres", "plugin": "test_decoding"});
@@ -97,7 +97,7 @@ fn a_slot_with_a_gap_in_its_wal_is_unusable() {
 #[test]
 #[ignore = "make test-all"]
 fn a_new_leader_keeps_wal_for_a_slot_that_was_ahead() {
-    let mut cluster = TestCluster::with_short_ttl(DcsKind::Etcd, 2);
+    let mut cluster = TestCluster::new(DcsKind::Etcd, 2);
     cluster.start(0);
     cluster.wait_for_cluster(0);
     cluster.configure(0, &json!({"slots": {"backup": {"type": "physical"}}}));
@@ -129,7 +129,7 @@ fn a_new_leader_keeps_wal_for_a_slot_that_was_ahead() {
 #[test]
 #[ignore = "make test-all"]
 fn a_member_whose_upstream_is_lost_follows_the_leader_until_it_is_back() {
-    let mut cluster = TestCluster::with_short_ttl(DcsKind::Etcd, 3);
+    let mut cluster = TestCluster::new(DcsKind::Etcd, 3);
     cluster.write_configuration(2, "tags: {replicatefrom: b}");
     cluster.start(0);
     cluster.wait_for_cluster(0);
@@ -154,7 +154,7 @@ fn a_member_whose_upstream_is_lost_follows_the_leader_until_it_is_back() {
 #[test]
 #[ignore = "make test-all"]
 fn a_nostream_member_replays_from_the_archive() {
-    let mut cluster = TestCluster::with_short_ttl(DcsKind::Etcd, 2);
+    let mut cluster = TestCluster::new(DcsKind::Etcd, 2);
     cluster.write_configuration(1, "tags: {nostream: true}");
     cluster.start(0);
     cluster.wait_for_cluster(0);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::cluster::{SHORT_TTL, TestCluster, clock, pg_bin, wait};
+use crate::cluster::{DEFAULT_TIMING, TestCluster, clock, pg_bin, wait};
 use crate::dcs::DcsKind;
 use crate::testbed::{Testbed, pgbackrest};
 
@@ -74,7 +74,7 @@ fn a_cluster_follows_another_until_it_is_promoted_and_does_so_again() {
     let source = with_a_row(TestCluster::new(DcsKind::Etcd, 1));
     let port = source.members[0].postgres;
 
-    let mut cluster = TestCluster::with_short_ttl(DcsKind::Etcd, 2).following(port);
+    let mut cluster = TestCluster::new(DcsKind::Etcd, 2).following(port);
     cluster.start_all();
     let second = wait_for_standby_cluster(&cluster, 1);
     let first = 1 - second;
@@ -168,8 +168,8 @@ fn a_site_that_is_promoted_again_asks_for_the_stanza_that_the_other_has_used() {
 
 #[test]
 fn a_diverged_site_is_refused_until_it_is_reinitialized() {
-    let mut north = with_a_row(TestCluster::with_short_ttl(DcsKind::Etcd, 1));
-    let mut south = TestCluster::with_short_ttl(DcsKind::Etcd, 1).following(north.members[0].postgres);
+    let mut north = with_a_row(TestCluster::new(DcsKind::Etcd, 1));
+    let mut south = TestCluster::new(DcsKind::Etcd, 1).following(north.members[0].postgres);
     south.start_all();
     wait_for_standby_cluster(&south, 0);
 
@@ -203,7 +203,7 @@ fn a_diverged_site_is_refused_until_it_is_reinitialized() {
 #[test]
 #[ignore = "make test-all"]
 fn of_several_hosts_the_primary_is_followed_also_after_a_failover() {
-    let mut source = TestCluster::on(Testbed::loopback_addresses(), DcsKind::Etcd, 2, SHORT_TTL);
+    let mut source = TestCluster::on(Testbed::loopback_addresses(), DcsKind::Etcd, 2, DEFAULT_TIMING);
     let port = source.members[0].postgres;
     source.members[1].postgres = port;
     source.write_configuration(1, "");
@@ -212,7 +212,7 @@ fn of_several_hosts_the_primary_is_followed_also_after_a_failover() {
     add_slot(&source, first);
 
     let hosts = [0, 1].map(|index| source.testbed.address(index)).join(",");
-    let mut cluster = TestCluster::with_short_ttl(DcsKind::Etcd, 1);
+    let mut cluster = TestCluster::new(DcsKind::Etcd, 1);
     cluster.set_source_with(format!("host: '{hosts}', port: {port}, primary_slot_name: site_2"), "");
     cluster.start_all();
     wait_for_standby_cluster(&cluster, 0);
@@ -315,7 +315,7 @@ fn a_standby_cluster_runs_from_an_archive_alone() {
         source.sql(0, "select pg_switch_wal()").expect("so is its WAL");
     };
 
-    let mut cluster = TestCluster::with_short_ttl(DcsKind::Etcd, 2);
+    let mut cluster = TestCluster::new(DcsKind::Etcd, 2);
     let tool = cluster.base.join("restore.sh");
     let text = format!("for word; do case $word in --datadir=*) cp -r {backup}/. ${{word#*=}};; esac; done");
     std::fs::write(&tool, text).expect("the test directory is writable");

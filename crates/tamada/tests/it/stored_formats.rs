@@ -11,7 +11,7 @@ use tamada_pgbouncer::record::Record;
 use tamada_wire::backup_tasks::BackupTasks;
 use tamada_wire::keys;
 
-use crate::cluster::{SHORT_TTL, TestCluster, wait};
+use crate::cluster::{DEFAULT_TIMING, TestCluster, wait};
 use crate::dcs::DcsKind;
 use crate::init::hosts::Hosts;
 use crate::testbed::Testbed;
@@ -72,7 +72,8 @@ fn the_embedded_store_of_format_4_opens_with_all_keys_revisions_and_leases() {
 fn open_store(format: &str) {
     // The voters' addresses are part of the store, so they need a network of their own.
     with_machines(|| {
-        let cluster = TestCluster::on(Testbed::separate_machines(2), DcsKind::Embedded { witnesses: 0 }, 0, SHORT_TTL);
+        let cluster =
+            TestCluster::on(Testbed::separate_machines(2), DcsKind::Embedded { witnesses: 0 }, 0, DEFAULT_TIMING);
         let mut unpack = cluster.command(Path::new("tar"));
         let archive = fs::File::open(fixture(&format!("{format}/store.tar.gz"))).unwrap();
         assert!(unpack.arg("-xz").stdin(archive).status().unwrap().success());
@@ -264,7 +265,7 @@ fn a_recorded_pause_of_pgbouncer_is_ended_and_an_unfinished_recovery_is_not_star
 fn the_lock_of_a_replicas_address_has_the_recorded_name_and_value() {
     with_machines(|| {
         const KEY: &str = "vip/fd00::11/leader";
-        let mut cluster = TestCluster::on(Testbed::separate_machines(4), DcsKind::Etcd, 2, SHORT_TTL);
+        let mut cluster = TestCluster::on(Testbed::separate_machines(4), DcsKind::Etcd, 2, DEFAULT_TIMING);
         assert_eq!(recorded_values(KEY), ["n2"; 3]);
         cluster.start(0);
         cluster.wait_for_cluster(0);

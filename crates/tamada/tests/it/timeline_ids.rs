@@ -20,7 +20,7 @@ fn rows(cluster: &TestCluster, member: usize) -> Option<String> {
 
 /// a is the leader on timeline 1 and has a backup. Both members have row 1.
 fn backed_up(prepare: impl FnOnce(&mut TestCluster)) -> TestCluster {
-    let mut cluster = TestCluster::with_short_ttl(DcsKind::Etcd, 3);
+    let mut cluster = TestCluster::new(DcsKind::Etcd, 3);
     pgbackrest::configure(&mut cluster);
     prepare(&mut cluster);
     [A, B].into_iter().for_each(|member| cluster.write_configuration(member, ""));

@@ -42,7 +42,7 @@ fn assert_has(text: &str, parts: &[&str]) {
 
 #[test]
 fn after_a_crash_of_both_hosts_the_replica_names_the_member_to_start() {
-    let mut cluster = TestCluster::with_short_ttl(DcsKind::Etcd, 2);
+    let mut cluster = TestCluster::new(DcsKind::Etcd, 2);
     cluster.start(A);
     cluster.wait_for_cluster(0);
     cluster.start(B);

@@ -18,7 +18,7 @@ const NEXT_MULTIXACT: u32 = 1 << 30;
 #[test]
 #[ignore = "make test-all"]
 fn a_cluster_without_transaction_ids_switches_over_and_is_cured_as_advised() {
-    let mut cluster = TestCluster::with_short_ttl(DcsKind::Etcd, 2);
+    let mut cluster = TestCluster::new(DcsKind::Etcd, 2);
     cluster.start(0);
     cluster.wait_for_cluster(0);
     cluster.configure(0, &json!({"synchronous_mode": true, "postgresql": {"parameters": {"autovacuum_naptime": 2}}}));

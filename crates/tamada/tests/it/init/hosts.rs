@@ -8,7 +8,7 @@ use std::process::Stdio;
 
 use rustix::process::Signal;
 
-use crate::cluster::{SHORT_TTL, TestCluster, pg_bin, signal, wait};
+use crate::cluster::{DEFAULT_TIMING, TestCluster, pg_bin, signal, wait};
 use crate::dcs::DcsKind;
 use crate::doctor::doctor_command;
 use crate::testbed::Testbed;
@@ -31,7 +31,7 @@ impl Hosts {
 
     /// The testbed must have two more hosts.
     pub fn on(testbed: Testbed, count: usize) -> Self {
-        let cluster = TestCluster::on(testbed, DcsKind::Embedded { witnesses: 0 }, count, SHORT_TTL);
+        let cluster = TestCluster::on(testbed, DcsKind::Embedded { witnesses: 0 }, count, DEFAULT_TIMING);
         let hosts = Self { cluster, keeps_ttl_of_init: false };
         std::os::unix::fs::symlink("tamada", hosts.cluster.base.join("tamadactl")).unwrap();
         for host in 0..count {
@@ -56,6 +56,7 @@ impl Hosts {
                 hosts.set_up(host, name);
             }
             let first_leader = usize::from(hosts.wait_for_replicas(0, 1) == "db2");
+            assert!(hosts.succeeds(0, "cat etc/tamada.yml").contains("ttl: 10\n"), "the lease was lengthened");
             hosts.switch_over(0);
             hosts.wait_for_replicas(0, 1);
             hosts.cluster.kill_host(first_leader);

@@ -20,6 +20,13 @@ const MAKE_PERMANENT: &str = "tamadactl edit-config --force -s pause=null \
 const ROWS: &str = "select string_agg(n::text, ' ' order by n) from t";
 
 /// Runs each statement once, in a transaction of its own, and returns the output.
+fn with_majors(test: fn(Hosts)) {
+    match std::env::var_os("TAMADA_TEST_MAJORS") {
+        Some(_) => on_hosts(4, test),
+        None => tamada_testing::skip("TAMADA_TEST_MAJORS is not set; make test sets it"),
+    }
+}
+
 fn execute(hosts: &Hosts, host: usize, statements: &[&str]) -> String {
     let options = statements.iter().map(|statement| format!("-c \"{statement}\"")).collect::<Vec<_>>().join(" ");
     hosts.succeeds(host, &format!("psql -h {SOCKETS} -AtXq -v ON_ERROR_STOP=1 postgres {options}")).trim().to_owned()
@@ -47,7 +54,7 @@ fn subscribe(hosts: &mut Hosts, major: u32) -> usize {
 }
 
 fn subscribe_in_a_pause(hosts: &mut Hosts, major: u32) -> usize {
-    let majors = std::env::var("TAMADA_TEST_MAJORS").expect("scripts/test-servers.sh sets TAMADA_TEST_MAJORS");
+    let majors = std::env::var("TAMADA_TEST_MAJORS").expect("the caller has checked it");
     let bin = format!("{majors}/{major}/bin");
     hosts.succeeds(0, "tamada init --name main db1=10.0.0.1 db2=10.0.0.2 --witness 10.0.0.3");
     // The primary needs time to write after it is cut off.
@@ -130,7 +137,7 @@ fn switch_over_and_fail_over(hosts: &mut Hosts, first: usize, copied: Copied) ->
 
 #[test]
 fn a_subscription_that_waits_for_the_standby_misses_nothing() {
-    on_hosts(4, |mut hosts| {
+    with_majors(|mut hosts| {
         let first = subscribe(&mut hosts, 18);
         let is_held = "select failover from pg_replication_slots where slot_name = 'shop'";
         await_value(&hosts, first, is_held, "t");
@@ -154,7 +161,7 @@ fn a_subscription_that_waits_for_the_standby_misses_nothing() {
 #[test]
 #[ignore = "make test-all"]
 fn the_wal_that_a_subscription_has_missed_is_reported_until_it_is_made_again() {
-    on_hosts(4, |mut hosts| {
+    with_majors(|mut hosts| {
         let first = subscribe(&mut hosts, 15);
         wait("doctor states the limit", || doctor(&hosts, first).find("shop does not wait for the standbys"));
         let findings = doctor(&hosts, first);
@@ -185,7 +192,7 @@ fn the_wal_that_a_subscription_has_missed_is_reported_until_it_is_made_again() {
 #[test]
 #[ignore = "make test-all"]
 fn postgresql_copies_a_permanent_slot_beside_a_failover_slot() {
-    on_hosts(4, |mut hosts| {
+    with_majors(|mut hosts| {
         let first = subscribe_in_a_pause(&mut hosts, 17);
         // A copy from before the leader has set `failover` would get the flag only after a promotion.
         hosts.cluster.freeze_agent(1 - first);
@@ -213,7 +220,7 @@ fn postgresql_copies_a_permanent_slot_beside_a_failover_slot() {
 #[test]
 #[ignore = "make test-all"]
 fn a_subscription_waits_for_the_standby_after_major_upgrades() {
-    on_hosts(4, |mut hosts| {
+    with_majors(|mut hosts| {
         let upgrade = |hosts: &Hosts, options: &str| {
             hosts.succeeds(0, &format!("tamadactl upgrade --force --no-reserve --without-backup {options}"));
             let primary = leader(hosts, 0, 1);

@@ -172,7 +172,7 @@ fn a_switchover_ends_the_connections_that_outlast_postgresql() {
             cluster.wait_for_cluster(1);
             owners.wait_for(V4, Some(from));
             let stream = connect(cluster.client_machine(), V4);
-            wait("it switches over", || cluster.start_switchover(from, to).recv().unwrap().filter(|it| it.0 == 200));
+            cluster.switch_over(from, to);
             wait_for_reset(stream);
         }
     });
@@ -201,7 +201,7 @@ fn in_a_cloud_the_resets_wait_until_the_provider_has_moved_the_address() {
             stream
         });
 
-        wait("it switches over", || cluster.start_switchover(old, new).recv().unwrap().filter(|it| it.0 == 200));
+        cluster.switch_over(old, new);
         owners.wait_for(V4, Some(new));
         wait_for_reset(announced);
         wait("doctor has the failure", || cluster.ctl(new, &["doctor"]).0.find("vip-failed"));
