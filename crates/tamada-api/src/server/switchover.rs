@@ -58,7 +58,7 @@ impl<D: AgentHandle> Server<D> {
         if immediate {
             self.check_feasible(kind, &request, &report, &cluster).await?;
             if kind == FailoverKind::Switchover {
-                check_unchanged(&cluster, &*self.recent_cluster()?.1)?;
+                check_unchanged(&cluster, &self.recent_cluster()?.1)?;
             }
         }
         // A failover does not wait for the Citus coordinator.
