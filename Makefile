@@ -43,11 +43,11 @@ TEST_NEEDS = rust compiler cluster etcd3 zookeeper routing dns drivers backup li
 
 test: rust-if-missing
 ifdef FEATURE
-	@echo 'On two cores of 2.0 GHz, this takes up to 10 minutes, and the first build 12 more.'
+	@echo 'On two cores of 2.0 GHz, this takes about 10 minutes, and the first build 17 more.'
 	@scripts/need.sh $(TEST_NEEDS) browser
 	@scripts/test.sh --feature '$(FEATURE)'
 else
-	@echo 'On two cores of 2.0 GHz, this takes about 17 minutes, and the first build 15 more.'
+	@echo 'On two cores of 2.0 GHz, this takes about 20 minutes, and the first build 20 more.'
 	@scripts/need.sh $(TEST_NEEDS)
 	@scripts/test.sh
 endif
