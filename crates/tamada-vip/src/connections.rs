@@ -52,6 +52,11 @@ impl Connection {
     }
 }
 
+/// This host's connections to `ip` from other hosts. It blocks the thread for some milliseconds.
+pub(crate) fn list(ip: IpAddr) -> io::Result<BTreeSet<Connection>> {
+    Ok(sockets::list(ip)?.into_iter().filter(|connection| connection.is_possible(ip)).collect())
+}
+
 /// What this host knows of the connections to one address. Clones share it.
 #[derive(Clone)]
 pub struct Connections {
@@ -82,16 +87,15 @@ impl Connections {
         Ok(())
     }
 
-    /// For a host that does not own the address, or no longer. Its own connections are kept for the next owner.
-    pub fn release(&self) {
+    /// For a host that does not own the address, or no longer. Its own connections are kept for the next owner,
+    /// with those that it has [left open](crate::Status::left_open).
+    pub fn release(&self, left_open: &BTreeSet<Connection>) {
         // After a failure the last listing stays. `own` reports the cause.
         let _ = self.list_own();
-        self.ledger.send_modify(Ledger::release);
+        self.ledger.send_modify(|ledger| ledger.release(left_open));
     }
 
     /// For as long as this host owns the address: lists its connections, and ends all others. Returns only on failure.
-    ///
-    /// A listing blocks the thread for some milliseconds.
     pub async fn own(&self) -> VipError {
         let run = async {
             // The socket comes first, so that no connection falls between it and the first listing.
@@ -104,7 +108,7 @@ impl Connections {
     }
 
     fn list_own(&self) -> io::Result<()> {
-        let open: BTreeSet<_> = sockets::list(self.ip)?.into_iter().filter(|it| it.is_possible(self.ip)).collect();
+        let open = list(self.ip)?;
         self.ledger.send_if_modified(|ledger| ledger.set_own(&open));
         Ok(())
     }

@@ -3,7 +3,9 @@
 //! The keeper has its own thread, because a netlink request blocks for as long as any other process holds the kernel's
 //! routing lock.
 
+use std::collections::BTreeSet;
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{FutureExt, Stream, StreamExt};
@@ -13,6 +15,7 @@ use tokio::sync::watch;
 
 use crate::address::VirtualIp;
 use crate::announce::{Announcements, Announcer, Schedule};
+use crate::connections::{self, Connection};
 use crate::error::{Capability, VipError};
 use crate::netlink::{self, Netlink};
 use crate::plan::{self, Desired, Interface, Precedence, Step};
@@ -32,9 +35,17 @@ pub struct Status {
     /// Why the address could not be added, removed or announced. A missing interface or carrier is reported even while
     /// the address is not wanted.
     pub error: Option<VipError>,
+    /// The connections that were open when this host gave the address up. Without the address, the kernel cannot tell
+    /// a client that it has closed one of them, and no later listing has that connection.
+    pub left_open: Arc<BTreeSet<Connection>>,
 }
 
 impl Status {
+    /// Before the first attempt.
+    pub fn unknown(vip: VirtualIp) -> Self {
+        Self { vip, wanted: None, present: false, error: None, left_open: Arc::default() }
+    }
+
     /// Whether the address was to be removed, and the kernel has confirmed that it is gone.
     pub fn is_released(&self) -> bool {
         let is_known = matches!(self.error, None | Some(VipError::NoInterface(_) | VipError::NoCarrier(_)));
@@ -197,7 +208,7 @@ struct Entry {
 impl Entry {
     fn new(vip: VirtualIp) -> Self {
         Self {
-            status: Status { vip, wanted: None, present: false, error: None },
+            status: Status::unknown(vip),
             desired: Desired::Unknown,
             listed: true,
             applied: Desired::Unknown,
@@ -259,7 +270,7 @@ impl Entry {
         for step in plan::steps(vip, desired, self.applied, &interface) {
             match step {
                 Step::Add { until } => {
-                    self.refuser = None;
+                    (self.refuser, self.status.left_open) = (None, Arc::default());
                     netlink.put(vip, &interface, plan::lifetime(until, clock::mono())).await?;
                     (self.status.present, self.applied, self.announced) = (true, desired, None);
                     match was_present && self.status.wanted == Some(true) {
@@ -276,6 +287,10 @@ impl Entry {
                     if let (Some((mac, _)), Desired::Release) = (self.announced, desired) {
                         // Without it, clients only reconnect later. A missing capability is reported by the announcer.
                         self.refuser = Refuser::start(vip.ip(), interface.index, mac).ok();
+                    }
+                    // The removal of an expired address waits for nothing.
+                    if self.desired == Desired::Release {
+                        self.status.left_open = connections::list(vip.ip()).unwrap_or_default().into();
                     }
                     netlink.remove(net, &interface).await?;
                     self.status.present = false;

@@ -136,7 +136,8 @@ async fn follow(
     let ip = tracked.connections.ip();
     let owns = |all: &Vec<Status>| all.iter().any(|it| it.vip.ip() == ip && it.present && it.wanted == Some(true));
     loop {
-        tracked.connections.release();
+        let left_open = status.borrow().iter().find(|it| it.vip.ip() == ip).map(|it| it.left_open.clone());
+        tracked.connections.release(&left_open.unwrap_or_default());
         locked(&tracked.failures).clear();
         if status.wait_for(owns).await.is_err() {
             return;

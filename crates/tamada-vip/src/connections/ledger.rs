@@ -84,7 +84,8 @@ impl Ledger {
     }
 
     /// The next owner starts over with all connections, also with those that this host had begun to end.
-    pub(super) fn release(&mut self) {
+    pub(super) fn release(&mut self, left_open: &BTreeSet<Connection>) {
+        self.record(&Vec::from_iter(left_open.iter().copied()), &[]);
         self.entries.values_mut().for_each(|entry| *entry = Entry::foreign());
         self.unlisted = 0;
     }
@@ -142,8 +143,8 @@ mod tests {
         assert!(ledger.set_own(&open) && !ledger.set_own(&open));
         assert!(!ledger.record(&from([3]), &from([2])));
         assert_eq!(ledger.take_due(Mono::default()), from([1]));
-        ledger.release();
-        assert_eq!(ledger.take_due(Mono::default()), from([1, 2, 3]));
+        ledger.release(&from([3, 4]).into_iter().collect());
+        assert_eq!(ledger.take_due(Mono::default()), from([1, 2, 3, 4]));
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{IpAddr, TcpListener, TcpStream};
 use std::time::Duration;
 
-use tamada_vip::{Desired, Keeper, Status, VipError, VirtualIp};
+use tamada_vip::{Connections, Desired, Keeper, Status, VipError, VirtualIp};
 
 use super::owners::ip_output;
 use crate::cluster::{LIMIT, wait};
@@ -44,6 +44,34 @@ fn a_neighbour_is_refused_by_the_former_owner_and_learns_the_new_one() {
             apply(new, &new_keeper, address, "net", OWN);
             wait("the neighbour has the new MAC address", || neighbour().contains("02:00:00:00:00:01").then_some(()));
         }
+    });
+}
+
+/// PostgreSQL accepts no connection at the end of its shutdown, and closes its socket around the time of the removal.
+#[test]
+fn a_connection_that_is_closed_after_the_removal_is_reset_by_the_next_owner() {
+    with_machines(|| {
+        let testbed = Testbed::separate_machines(3);
+        let [old, new, client] = [0, 1, 2].map(|host| testbed.machine(host));
+        let [old_keeper, new_keeper] = [old, new].map(|machine| machine.run(Keeper::start).unwrap());
+        let (address, ip) = ("10.0.0.100/24", IpAddr::from([10, 0, 0, 100]));
+        apply(old, &old_keeper, address, "net", OWN);
+        let listener = old.run(|| TcpListener::bind("0.0.0.0:5432")).unwrap();
+        let mut stream = client.run_blocking(move || TcpStream::connect((ip, 5432))).unwrap();
+        stream.set_read_timeout(Some(LIMIT)).unwrap();
+
+        let left_open = apply(old, &old_keeper, address, "net", Desired::Release).left_open;
+        drop(listener);
+        let (former, next) = (Connections::new(ip), Connections::new(ip));
+        let listing = former.clone();
+        old.run(move || listing.release(&left_open));
+        let listed = Vec::from_iter(former.ledger().borrow().all());
+        assert_eq!(listed.len(), 1);
+
+        apply(new, &new_keeper, address, "net", OWN);
+        next.record(&listed, &[]).unwrap();
+        new.start(async move { panic!("{}", next.own().await) });
+        assert_eq!(stream.read(&mut [0]).unwrap_err().kind(), ErrorKind::ConnectionReset);
     });
 }
 
