@@ -31,7 +31,8 @@ use tamada_postgres::{PgError, Postgres};
 use tamada_process::runner::Runner;
 use tamada_wire::backup_tasks::{BackupTasks, Task};
 use tamada_wire::diagnostics::{
-    Diagnostics, HbaRule, Host, LoginProblem, Peer, SecretsStatus, Server, ServiceStatus, Setting, Settings,
+    Diagnostics, FACT_TIMEOUT, HbaRule, Host, LoginProblem, Peer, SecretsStatus, Server, ServiceStatus, Setting,
+    Settings,
 };
 use tamada_wire::events::{Event, EventList, Kind};
 use tokio::net::TcpStream;
@@ -46,9 +47,7 @@ pub(crate) use exposure::make_public;
 pub use host::{archive_backlog, certificates};
 pub use routing::ProblemSource;
 
-/// For each other member, and for PostgreSQL. With the timeout of the host's files, a response takes at most 4 s.
-const TIMEOUT: Duration = Duration::from_secs(2);
-/// The same for [`Inquiry::SlowDiagnostics`].
+/// Replaces [`FACT_TIMEOUT`] for [`Inquiry::SlowDiagnostics`].
 const SLOW_TIMEOUT: Duration = Duration::from_secs(6);
 /// A result is reused for this long, so that a loop of requests cannot keep PostgreSQL and the other members busy.
 const REUSE: Duration = Duration::from_secs(1);
@@ -142,14 +141,8 @@ impl Collector {
                 false => None,
             }
         };
-        let collected = async {
-            let collect = Box::pin(self.collect(&layers, report, inquiry));
-            match inquiry == Inquiry::SlowDiagnostics {
-                // A request that shared this collection would miss its own deadline.
-                true => collect.await,
-                false => self.last.get(|_| if fresh { Duration::ZERO } else { REUSE }, collect).await,
-            }
-        };
+        let reuse = if fresh { Duration::ZERO } else { REUSE };
+        let collected = shared(&self.last, inquiry, |_| reuse, Box::pin(self.collect(&layers, report, inquiry)));
         let ((problems, poolers), login, equivalence, restricted, mut collected) = tokio::join!(
             self.consoles.inspect(inquiry, report),
             self.postgres.login_obstacle(fresh),
@@ -179,7 +172,7 @@ impl Collector {
         let preconditions = self.preconditions.read(&layers.checked, inquiry == Inquiry::FreshDiagnostics);
         let routing = routing::collect(&self.problems, &layers.checked, report);
         let (peers, (server, mut host), routing, preconditions) =
-            tokio::join!(peers, self.local(inquiry), routing, preconditions);
+            tokio::join!(peers, self.local(timeout_of(inquiry)), routing, preconditions);
         if let Ok(host) = &mut host {
             self.add_growth(host, server.as_ref().ok(), report).await;
         }
@@ -225,24 +218,24 @@ impl Collector {
     async fn hba_rules(&self, inquiry: Inquiry) -> Result<Vec<HbaRule>, String> {
         let text = self.postgres.hba().text().await;
         let reuse = |(then, rules): &ReadRules| stable_for(inquiry, rules.is_ok() && text.is_some() && *then == text);
-        let read = async { (text.clone(), self.in_turn(inquiry, self.postgres.hba_rules()).await) };
-        self.hba_rules.get(reuse, read).await.1
+        let read = async { (text.clone(), self.in_turn(timeout_of(inquiry), self.postgres.hba_rules()).await) };
+        shared(&self.hba_rules, inquiry, reuse, read).await.1
     }
 
     /// What this member's PostgreSQL and its host's files show.
-    pub async fn local(&self, inquiry: Inquiry) -> (Result<Server, String>, Result<Host, String>) {
+    pub async fn local(&self, limit: Duration) -> (Result<Server, String>, Result<Host, String>) {
         let layers = self.layers.borrow().clone();
-        let upkeep = self.in_turn(inquiry, self.postgres.upkeep()).await;
+        let upkeep = self.in_turn(limit, self.postgres.upkeep()).await;
         let tls_files = upkeep.as_ref().map(|upkeep| upkeep.tls_files.clone()).unwrap_or_default();
         let events = self.events.borrow().clone();
-        let host = self.host.inspect(layers, tls_files, timeout_of(inquiry)).await;
+        let host = self.host.inspect(layers, tls_files, limit).await;
         (upkeep.map(|upkeep| with_gaps(upkeep.server, &events)), host)
     }
 
-    async fn in_turn<T>(&self, inquiry: Inquiry, query: impl Future<Output = Result<T, PgError>>) -> Result<T, String> {
+    async fn in_turn<T>(&self, limit: Duration, query: impl Future<Output = Result<T, PgError>>) -> Result<T, String> {
         // A slow query must not use up the time of the next.
-        let _turn = timeout(TIMEOUT / 10, self.session.lock()).await;
-        in_time(inquiry, query).await
+        let _turn = timeout(FACT_TIMEOUT / 10, self.session.lock()).await;
+        in_time(limit, query).await
     }
 
     /// Connects as this member would in a leader race, and as a replica of that member would. While
@@ -259,7 +252,7 @@ impl Collector {
         };
         let postgres = async {
             let address = member.address().filter(|_| member.is_running())?;
-            in_time(inquiry, TcpStream::connect(address)).await.err()
+            in_time(timeout_of(inquiry), TcpStream::connect(address)).await.err()
         };
         let (rest_error, postgres_error) = match recently {
             None => tokio::join!(rest, postgres),
@@ -289,11 +282,20 @@ pub fn services(runner: &Runner) -> Vec<ServiceStatus> {
 }
 
 fn timeout_of(inquiry: Inquiry) -> Duration {
-    if inquiry == Inquiry::SlowDiagnostics { SLOW_TIMEOUT } else { TIMEOUT }
+    if inquiry == Inquiry::SlowDiagnostics { SLOW_TIMEOUT } else { FACT_TIMEOUT }
 }
 
-async fn in_time<T>(inquiry: Inquiry, work: impl Future<Output = Result<T, impl ToString>>) -> Result<T, String> {
-    let limit = timeout_of(inquiry);
+/// A slow inquiry shares no work, because a request that waited for it would miss its own deadline.
+async fn shared<T: Clone>(
+    cache: &Cache<T>,
+    inquiry: Inquiry,
+    reuse: impl FnOnce(&T) -> Duration,
+    work: impl Future<Output = T>,
+) -> T {
+    if inquiry == Inquiry::SlowDiagnostics { work.await } else { cache.get(reuse, work).await }
+}
+
+async fn in_time<T>(limit: Duration, work: impl Future<Output = Result<T, impl ToString>>) -> Result<T, String> {
     let result = timeout(limit, work).await.map_err(|_| format!("no response within {} s", limit.as_secs()))?;
     result.map_err(|error| error.to_string())
 }

@@ -3,6 +3,7 @@
 //! Unknown keys are ignored and a missing `Option` is `None`, so a later version may add fields.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -14,6 +15,9 @@ use crate::integrity::{Checksums, Wraparound};
 
 pub const DIAGNOSTICS_PATH: &str = "/tamada/diagnostics";
 pub const SETTINGS_PATH: &str = "/tamada/settings";
+/// How long a member waits for each other member, for PostgreSQL and for the host's files. A response takes at most
+/// twice as long.
+pub const FACT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What a member reports about itself and its host.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -403,13 +407,6 @@ pub struct Trials {
     pub archiving: Trial,
     /// `pg_hba.conf` was modified after PostgreSQL last loaded it.
     pub hba_needs_reload: bool,
-}
-
-impl Trials {
-    pub fn lack_a_verdict(&self) -> bool {
-        let mut all = self.logins.iter().map(|login| &login.trial).chain([&self.archiving]);
-        all.any(|trial| trial.verdict == Verdict::Unknown)
-    }
 }
 
 /// A login to the PostgreSQL of `member`.

@@ -19,7 +19,7 @@ use tamada_wire::diagnostics::{PoolerStatus, Problem, RouterSource, Routing};
 use tamada_wire::hba::RouterBypass;
 use tokio::time::timeout;
 
-use super::{Cache, REUSE, TIMEOUT};
+use super::{Cache, FACT_TIMEOUT, REUSE};
 
 /// Finds one part's current problems, within 3 s. It runs on the REST thread, so it must not block.
 pub type ProblemSource = Arc<dyn Fn() -> BoxFuture<'static, Vec<Problem>> + Send + Sync>;
@@ -71,7 +71,7 @@ pub async fn collect(problems: &[ProblemSource], checked: &CheckedConfig, report
 async fn router_sources<'a>(checked: &CheckedConfig, report: &'a Report) -> Vec<(&'a MemberName, IpAddr)> {
     let members = report.cluster.iter().flat_map(|cluster| &cluster.members).filter(|_| checked.router.is_some());
     let sources = members.map(|(name, member)| async move {
-        let targets = timeout(TIMEOUT, tokio::net::lookup_host(member.address()?)).await.ok()?.ok()?;
+        let targets = timeout(FACT_TIMEOUT, tokio::net::lookup_host(member.address()?)).await.ok()?.ok()?;
         let addresses: BTreeSet<_> = targets.filter_map(|target| source_towards(target).ok()).collect();
         Some(addresses.into_iter().map(move |address| (name, address)))
     });

@@ -55,9 +55,7 @@ impl Runner {
         let upstreams = upstreams(report);
         let reuse = |round: &Round| {
             let is_unchanged = round.upstreams == upstreams && round.layers.ptr_eq(&Arc::downgrade(layers));
-            let is_repeated = inquiry == Inquiry::FreshDiagnostics
-                || inquiry == Inquiry::SlowDiagnostics && round.trials.lack_a_verdict();
-            if is_unchanged && !is_repeated { reuse_time(&round.trials) } else { Duration::ZERO }
+            if is_unchanged { reuse_time(&round.trials, inquiry) } else { Duration::ZERO }
         };
         let round = async {
             let trials = run(postgres, report, &upstreams, layers.checked.postgres.use_pg_rewind).await;
@@ -67,10 +65,18 @@ impl Runner {
     }
 }
 
-fn reuse_time(trials: &Trials) -> Duration {
-    let mut all = trials.logins.iter().map(|login| &login.trial).chain([&trials.archiving]);
-    let is_fine = all.all(|trial| matches!(trial.verdict, Verdict::Passed | Verdict::Off | Verdict::Unsupported));
-    if is_fine { REUSE } else { REUSE_FAILED }
+fn reuse_time(trials: &Trials, inquiry: Inquiry) -> Duration {
+    let of_trial = |trial: &Trial| {
+        let is_repeated = inquiry == Inquiry::SlowDiagnostics && trial.verdict == Verdict::Unknown;
+        if is_repeated || inquiry == Inquiry::FreshDiagnostics {
+            Duration::ZERO
+        } else if matches!(trial.verdict, Verdict::Passed | Verdict::Off | Verdict::Unsupported) {
+            REUSE
+        } else {
+            REUSE_FAILED
+        }
+    };
+    trials.logins.iter().map(|login| of_trial(&login.trial)).fold(of_trial(&trials.archiving), Duration::min)
 }
 
 /// Includes this member, so that the start of its server ends the reuse too.

@@ -4,9 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_api::metrics::{Kind, Page};
-use tamada_api::server::Inquiry;
 use tamada_model::Mono;
-use tamada_wire::diagnostics::Certificate;
+use tamada_wire::diagnostics::{Certificate, FACT_TIMEOUT};
 
 use super::sampled::Sampled;
 use crate::diagnostics::Collector;
@@ -19,9 +18,8 @@ pub struct Certificates(Sampled<Vec<Certificate>>);
 
 impl Certificates {
     pub fn refresh(&self, diagnostics: Arc<Collector>) {
-        let read = async move {
-            diagnostics.local(Inquiry::Diagnostics).await.1.map(|host| host.certificates).unwrap_or_default()
-        };
+        let read =
+            async move { diagnostics.local(FACT_TIMEOUT).await.1.map(|host| host.certificates).unwrap_or_default() };
         self.0.refresh(REUSE, read);
     }
 
