@@ -15,4 +15,4 @@ pub use pki::Pki;
 pub use pool::Pool;
 pub use ports::free_port;
 pub use scripts::write_script;
-pub use skip::skip;
+pub use skip::{majors, skip};

@@ -8,3 +8,8 @@ pub fn skip(reason: impl std::fmt::Display) {
     assert!(!is_ci, "this test cannot run, and is not skipped because CI is set: {reason}");
     eprintln!("skipped: {reason}");
 }
+
+/// The directory with `15/bin`, `17/bin` and `18/bin`. Without it, the test is skipped.
+pub fn majors() -> Option<String> {
+    std::env::var("TAMADA_TEST_MAJORS").inspect_err(|_| skip("TAMADA_TEST_MAJORS is not set; make test sets it")).ok()
+}

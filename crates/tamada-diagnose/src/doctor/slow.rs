@@ -1,14 +1,9 @@
 //! Tells a busy host from one that hangs. Both miss timeouts, but only the first is worth a second, longer wait.
 
-use std::time::Duration;
-
 use tamada_model::PeerResponse;
-use tamada_wire::diagnostics::{Diagnostics, Verdict};
+use tamada_wire::diagnostics::{Diagnostics, FACT_TIMEOUT, Verdict};
 
 use super::observe::{MemberFacts, elapsed};
-
-/// A member's shortest timeout for the facts below. What is missing from a quicker response has another cause.
-const MEMBERS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Whether `member` should be asked again. A member that hangs explains the timeouts of all, and is named without delay.
 pub(super) fn was_too_busy(member: &MemberFacts, all: &[MemberFacts]) -> bool {
@@ -25,5 +20,6 @@ fn has_timed_out(facts: &Diagnostics) -> bool {
         || restricted.and_then(|it| it.hba_rules.as_ref()).is_some_and(|rules| rules.0.is_err())
         // The trial of archiving is no evidence, because it also times out if the archive hangs.
         || logins.any(|login| login.trial.verdict == Verdict::Unknown);
-    is_incomplete && elapsed(facts.received_at, facts.sent_at) >= MEMBERS_TIMEOUT
+    // What is missing from a quicker response has another cause.
+    is_incomplete && elapsed(facts.received_at, facts.sent_at) >= FACT_TIMEOUT
 }

@@ -18,11 +18,7 @@ fn plan(from: u32) -> UpgradePlan {
 }
 
 fn bin_dir() -> Option<PathBuf> {
-    let majors = std::env::var_os("TAMADA_TEST_MAJORS");
-    if majors.is_none() {
-        tamada_testing::skip("set TAMADA_TEST_MAJORS");
-    }
-    Some(Path::new(&majors?).join("{major}/bin"))
+    Some(Path::new(&tamada_testing::majors()?).join("{major}/bin"))
 }
 
 /// It has a tablespace and a separate `pg_wal`, and admits no connection by socket.

@@ -48,7 +48,7 @@ fn major(programs: &Path) -> u32 {
 
 /// The old and the new programs.
 fn programs() -> Option<(PathBuf, PathBuf)> {
-    let majors = PathBuf::from(std::env::var_os("TAMADA_TEST_MAJORS")?);
+    let majors = PathBuf::from(tamada_testing::majors()?);
     Some((majors.join("15/bin"), majors.join("17/bin")))
 }
 
@@ -98,9 +98,7 @@ fn upgrade_data(cluster: &TestCluster, old_programs: &Path, programs: &Path) {
 }
 
 fn upgrade(mut cluster: TestCluster) {
-    let Some((old_programs, programs)) = programs() else {
-        return tamada_testing::skip("set TAMADA_TEST_MAJORS");
-    };
+    let Some((old_programs, programs)) = programs() else { return };
     pgbackrest::configure(&mut cluster);
     change_programs(&cluster, &pg_bin(), &old_programs);
     let voter = start_voter(&cluster, REPLICA);

@@ -11,13 +11,8 @@ use crate::init::hosts::Hosts;
 const SLOTS: &str = "select string_agg(slot_name, ',') from pg_replication_slots";
 const WITNESS: usize = 2;
 
-/// A busy machine can make the switchover fail, which changes nothing.
 fn remove(hosts: &Hosts, host: usize, name: &str) -> String {
-    wait("the removal succeeds", || {
-        let output = hosts.run(host, &format!("timeout 240 tamadactl member remove {name} --force 2>&1"));
-        eprintln!("{output:?}");
-        output.inspect_err(|error| assert!(error.contains("The switchover from"), "{error}")).ok()
-    })
+    hosts.succeeds(host, &format!("timeout 240 tamadactl member remove {name} --force 2>&1"))
 }
 
 fn assert_refused(hosts: &Hosts, host: usize, name: &str, cause: &str) {

@@ -30,8 +30,8 @@ use plan::{Script, Step};
 const ATTEMPTS: u32 = 6;
 
 fn with_hosts(test: impl FnOnce()) {
-    if std::env::var_os("TAMADA_TEST_MAJORS").is_none() {
-        return tamada_testing::skip("TAMADA_TEST_MAJORS is not set; make test sets it");
+    if tamada_testing::majors().is_none() {
+        return;
     }
     with_machines_if_possible(|machines| {
         assert!(machines == Machines::Separate, "this test needs network namespaces");

@@ -111,9 +111,7 @@ impl Load {
 #[ignore = "make test-all"]
 fn prepared_statements_and_logins_see_no_switchover_restart_or_major_upgrade() {
     let Some(recent) = recent() else { return };
-    let Ok(majors) = std::env::var("TAMADA_TEST_MAJORS") else {
-        return tamada_testing::skip("TAMADA_TEST_MAJORS is not set; make test sets it");
-    };
+    let Some(majors) = tamada_testing::majors() else { return };
     on_hosts(4, |mut hosts| {
         let report = set_up(&mut hosts, &format!("{majors}/15/bin"), &recent);
         assert!(report.contains("host=localhost port=5432") && !report.contains("Warning"), "{report}");

@@ -21,9 +21,8 @@ const ROWS: &str = "select string_agg(n::text, ' ' order by n) from t";
 
 /// Runs each statement once, in a transaction of its own, and returns the output.
 fn with_majors(test: fn(Hosts)) {
-    match std::env::var_os("TAMADA_TEST_MAJORS") {
-        Some(_) => on_hosts(4, test),
-        None => tamada_testing::skip("TAMADA_TEST_MAJORS is not set; make test sets it"),
+    if tamada_testing::majors().is_some() {
+        on_hosts(4, test);
     }
 }
 

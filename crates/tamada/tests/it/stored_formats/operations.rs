@@ -78,9 +78,7 @@ fn a_cluster_of_format_4_comes_back_with_its_last_settings_too() {
 }
 
 fn restore(format: &str, check: fn(&Hosts)) {
-    let Ok(majors) = std::env::var("TAMADA_TEST_MAJORS") else {
-        return tamada_testing::skip("set TAMADA_TEST_MAJORS");
-    };
+    let Some(majors) = tamada_testing::majors() else { return };
     on_hosts(1, |mut hosts| {
         let (home, data_dir) = (hosts.home(0), hosts.cluster.data_dir(0));
         let place = |name: &str, target| install(&hosts.cluster, &format!("{format}/operations/{name}"), target);
