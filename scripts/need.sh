@@ -10,7 +10,7 @@
 #   zookeeper ZooKeeper and Java, for the tests
 #   routing   PgBouncer and HAProxy, for the tests
 #   dns       Knot DNS, nsupdate and dig, for the test of the DNS recipe
-#   backup    pgBackRest, for the tests
+#   backup    pgBackRest, and xz for the stored repositories, for the tests
 #   linters   shellcheck, and what installs Python's linters
 #   promtool  Prometheus's checker, for the tests of metrics and alerts
 #   browser   Chromium and its driver, for the test of the dashboard
@@ -93,7 +93,10 @@ need() {
       if ! [ -x /usr/sbin/knotd ]; then missing+=(knot); services+=(knot.service); fi
       want nsupdate bind9-dnsutils
       ;;
-    backup) want pgbackrest pgbackrest ;;
+    backup)
+      want pgbackrest pgbackrest
+      want xz xz-utils
+      ;;
     pip) if ! python3 -m pip --version >/dev/null 2>&1; then missing+=(python3-pip); fi ;;
     linters)
       want shellcheck shellcheck

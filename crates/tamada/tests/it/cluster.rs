@@ -376,7 +376,7 @@ impl TestCluster {
 
     /// For a member whose agent does not run.
     pub fn pg_ctl(&self, index: usize, arguments: &[&str]) {
-        let mut command = self.command(&server_program("pg_ctl"));
+        let mut command = self.command(&pg_bin().join("pg_ctl"));
         command.arg("-D").arg(self.data_dir(index)).args(["-w", "-l", "by-hand.log"]).args(arguments);
         assert!(command.status().unwrap().success(), "pg_ctl {arguments:?}");
     }
