@@ -52,11 +52,6 @@ impl Connection {
     }
 }
 
-/// This host's connections to `ip` from other hosts. It blocks the thread for some milliseconds.
-pub(crate) fn list(ip: IpAddr) -> io::Result<BTreeSet<Connection>> {
-    Ok(sockets::list(ip)?.into_iter().filter(|connection| connection.is_possible(ip)).collect())
-}
-
 /// What this host knows of the connections to one address. Clones share it.
 #[derive(Clone)]
 pub struct Connections {
@@ -87,15 +82,26 @@ impl Connections {
         Ok(())
     }
 
-    /// For a host that does not own the address, or no longer. Its own connections are kept for the next owner,
-    /// with those that it has [left open](crate::Status::left_open).
-    pub fn release(&self, left_open: &BTreeSet<Connection>) {
+    /// Remembers the open connections for [`release`](Self::release). Without the address, the kernel cannot tell a
+    /// client that it has closed one of them, and no later listing has that connection.
+    pub(crate) fn before_removal(&self) {
+        // A first listing may load a kernel module, for which the removal must not wait.
+        let has_listed = self.ledger.borrow().has_listed();
+        if has_listed && let Ok(open) = self.list() {
+            self.ledger.send_modify(|ledger| ledger.leave_open(open));
+        }
+    }
+
+    /// For a host that does not own the address, or no longer. Its own connections are kept for the next owner.
+    pub fn release(&self) {
         // After a failure the last listing stays. `own` reports the cause.
         let _ = self.list_own();
-        self.ledger.send_modify(|ledger| ledger.release(left_open));
+        self.ledger.send_modify(Ledger::release);
     }
 
     /// For as long as this host owns the address: lists its connections, and ends all others. Returns only on failure.
+    ///
+    /// A listing blocks the thread for some milliseconds.
     pub async fn own(&self) -> VipError {
         let run = async {
             // The socket comes first, so that no connection falls between it and the first listing.
@@ -107,8 +113,12 @@ impl Connections {
         VipError::from_io(&error, Capability::NetRaw)
     }
 
+    fn list(&self) -> io::Result<BTreeSet<Connection>> {
+        Ok(sockets::list(self.ip)?.into_iter().filter(|connection| connection.is_possible(self.ip)).collect())
+    }
+
     fn list_own(&self) -> io::Result<()> {
-        let open = list(self.ip)?;
+        let open = self.list()?;
         self.ledger.send_if_modified(|ledger| ledger.set_own(&open));
         Ok(())
     }

@@ -3,9 +3,7 @@
 //! The keeper has its own thread, because a netlink request blocks for as long as any other process holds the kernel's
 //! routing lock.
 
-use std::collections::BTreeSet;
 use std::io;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{FutureExt, Stream, StreamExt};
@@ -15,7 +13,7 @@ use tokio::sync::watch;
 
 use crate::address::VirtualIp;
 use crate::announce::{Announcements, Announcer, Schedule};
-use crate::connections::{self, Connection};
+use crate::connections::Connections;
 use crate::error::{Capability, VipError};
 use crate::netlink::{self, Netlink};
 use crate::plan::{self, Desired, Interface, Precedence, Step};
@@ -35,17 +33,9 @@ pub struct Status {
     /// Why the address could not be added, removed or announced. A missing interface or carrier is reported even while
     /// the address is not wanted.
     pub error: Option<VipError>,
-    /// The connections that were open when this host gave the address up. Without the address, the kernel cannot tell
-    /// a client that it has closed one of them, and no later listing has that connection.
-    pub left_open: Arc<BTreeSet<Connection>>,
 }
 
 impl Status {
-    /// Before the first attempt.
-    pub fn unknown(vip: VirtualIp) -> Self {
-        Self { vip, wanted: None, present: false, error: None, left_open: Arc::default() }
-    }
-
     /// Whether the address was to be removed, and the kernel has confirmed that it is gone.
     pub fn is_released(&self) -> bool {
         let is_known = matches!(self.error, None | Some(VipError::NoInterface(_) | VipError::NoCarrier(_)));
@@ -58,6 +48,7 @@ struct Request {
     number: u64,
     addresses: Vec<(VirtualIp, Desired)>,
     announcements: Announcements,
+    connections: Vec<Connections>,
 }
 
 /// A handle to the keeper's thread. The thread ends with the last handle, and leaves the addresses as they are.
@@ -106,6 +97,11 @@ impl Keeper {
         self.request.send_modify(|request| request.announcements = announcements);
     }
 
+    /// These lists are brought up to date just before their address is given up.
+    pub fn set_connections(&self, connections: Vec<Connections>) {
+        self.request.send_modify(|request| request.connections = connections);
+    }
+
     /// Waits until the keeper has made one attempt at the state that was set last, and returns the result. A failed
     /// attempt is repeated in the background.
     pub async fn settled(&self, timeout: Duration) -> Result<Vec<Status>, VipError> {
@@ -150,7 +146,7 @@ impl Worker {
             let request = requests.borrow_and_update().clone();
             self.adopt(&request.addresses);
             for entry in &mut self.entries {
-                entry.converge(&self.netlink, &mut self.announcer, request.announcements).await;
+                entry.converge(&self.netlink, &mut self.announcer, &request).await;
             }
             self.entries.retain(|entry| entry.listed || entry.status.present);
             self.publish(request.number);
@@ -208,7 +204,7 @@ struct Entry {
 impl Entry {
     fn new(vip: VirtualIp) -> Self {
         Self {
-            status: Status::unknown(vip),
+            status: Status { vip, wanted: None, present: false, error: None },
             desired: Desired::Unknown,
             listed: true,
             applied: Desired::Unknown,
@@ -220,8 +216,8 @@ impl Entry {
         }
     }
 
-    async fn converge(&mut self, netlink: &Netlink, announcer: &mut Announcer, announcements: Announcements) {
-        let result = self.apply(netlink).await;
+    async fn converge(&mut self, netlink: &Netlink, announcer: &mut Announcer, request: &Request) {
+        let result = self.apply(netlink, &request.connections).await;
         // The clock is read again: this process may have been frozen, and must not announce what it no longer owns.
         self.status.wanted = match self.desired.at(clock::mono()) {
             Desired::Own { .. } => Some(true),
@@ -230,7 +226,7 @@ impl Entry {
         };
         match &result {
             Ok(interface) if self.status.present && self.status.wanted == Some(true) => {
-                self.announce(interface, announcer, announcements);
+                self.announce(interface, announcer, request.announcements);
             }
             Ok(_) | Err(_) => (self.announced, self.announce_error) = (None, None),
         }
@@ -248,7 +244,7 @@ impl Entry {
         self.status.error = error;
     }
 
-    async fn apply(&mut self, netlink: &Netlink) -> Result<Interface, VipError> {
+    async fn apply(&mut self, netlink: &Netlink, connections: &[Connections]) -> Result<Interface, VipError> {
         let vip = &self.status.vip;
         let name = vip.interface();
         let interface = netlink.interface(name).await.inspect_err(|error| {
@@ -270,7 +266,7 @@ impl Entry {
         for step in plan::steps(vip, desired, self.applied, &interface) {
             match step {
                 Step::Add { until } => {
-                    (self.refuser, self.status.left_open) = (None, Arc::default());
+                    self.refuser = None;
                     netlink.put(vip, &interface, plan::lifetime(until, clock::mono())).await?;
                     (self.status.present, self.applied, self.announced) = (true, desired, None);
                     match was_present && self.status.wanted == Some(true) {
@@ -288,9 +284,9 @@ impl Entry {
                         // Without it, clients only reconnect later. A missing capability is reported by the announcer.
                         self.refuser = Refuser::start(vip.ip(), interface.index, mac).ok();
                     }
-                    // The removal of an expired address waits for nothing.
+                    // An expired address has no time for this.
                     if self.desired == Desired::Release {
-                        self.status.left_open = connections::list(vip.ip()).unwrap_or_default().into();
+                        connections.iter().filter(|it| it.ip() == vip.ip()).for_each(Connections::before_removal);
                     }
                     netlink.remove(net, &interface).await?;
                     self.status.present = false;

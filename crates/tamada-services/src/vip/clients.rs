@@ -115,6 +115,7 @@ impl Clients {
                 (tracked, task.abort_handle())
             });
         }
+        self.keeper.set_connections(self.addresses.values().map(|(tracked, _)| tracked.connections.clone()).collect());
         self.addresses.iter().map(|(ip, (tracked, _))| (*ip, tracked.clone())).collect()
     }
 
@@ -136,8 +137,7 @@ async fn follow(
     let ip = tracked.connections.ip();
     let owns = |all: &Vec<Status>| all.iter().any(|it| it.vip.ip() == ip && it.present && it.wanted == Some(true));
     loop {
-        let left_open = status.borrow().iter().find(|it| it.vip.ip() == ip).map(|it| it.left_open.clone());
-        tracked.connections.release(&left_open.unwrap_or_default());
+        tracked.connections.release();
         locked(&tracked.failures).clear();
         if status.wait_for(owns).await.is_err() {
             return;

@@ -53,7 +53,8 @@ impl VipStatus {
         let config = self.config.borrow();
         let statuses = config.addresses.iter().map(|address| {
             let found = known.iter().flatten().find(|status| status.vip == address.vip).cloned();
-            let mut status = found.unwrap_or_else(|| Status::unknown(address.vip.clone()));
+            let mut status =
+                found.unwrap_or(Status { vip: address.vip.clone(), wanted: None, present: false, error: None });
             status.error =
                 status.error.or_else(|| Capability::missing().first().copied().map(VipError::MissingCapability));
             (address.role, status)

@@ -33,6 +33,9 @@ impl Entry {
 #[derive(Default, Debug)]
 pub struct Ledger {
     entries: BTreeMap<Connection, Entry>,
+    has_listed: bool,
+    /// This host's connections just before it removed the address.
+    left_open: Vec<Connection>,
     unlisted: usize,
     prompted: u64,
 }
@@ -79,13 +82,23 @@ impl Ledger {
         let foreign = self.entries.iter().filter(|(key, entry)| **entry != Entry::Own && !open.contains(key));
         let own = open.iter().take(MAX_CONNECTIONS).map(|connection| (*connection, Entry::Own));
         let entries = own.chain(foreign.map(|(key, entry)| (*key, *entry))).take(MAX_ENTRIES).collect();
+        self.has_listed = true;
         self.unlisted = open.len().saturating_sub(MAX_CONNECTIONS);
         std::mem::replace(&mut self.entries, entries) != self.entries
     }
 
+    pub(super) fn has_listed(&self) -> bool {
+        self.has_listed
+    }
+
+    pub(super) fn leave_open(&mut self, open: BTreeSet<Connection>) {
+        self.left_open = open.into_iter().take(MAX_CONNECTIONS).collect();
+    }
+
     /// The next owner starts over with all connections, also with those that this host had begun to end.
-    pub(super) fn release(&mut self, left_open: &BTreeSet<Connection>) {
-        self.record(&Vec::from_iter(left_open.iter().copied()), &[]);
+    pub(super) fn release(&mut self) {
+        let left_open = std::mem::take(&mut self.left_open);
+        self.record(&left_open, &[]);
         self.entries.values_mut().for_each(|entry| *entry = Entry::foreign());
         self.unlisted = 0;
     }
@@ -143,8 +156,8 @@ mod tests {
         assert!(ledger.set_own(&open) && !ledger.set_own(&open));
         assert!(!ledger.record(&from([3]), &from([2])));
         assert_eq!(ledger.take_due(Mono::default()), from([1]));
-        ledger.release(&from([3, 4]).into_iter().collect());
-        assert_eq!(ledger.take_due(Mono::default()), from([1, 2, 3, 4]));
+        ledger.release();
+        assert_eq!(ledger.take_due(Mono::default()), from([1, 2, 3]));
     }
 
     #[test]

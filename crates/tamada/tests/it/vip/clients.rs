@@ -243,7 +243,7 @@ fn prompts_pass_a_firewall_outlast_a_stale_neighbour_and_harm_no_live_connection
 
         let (former, next) = (Connections::new(ip), Connections::new(ip));
         let listing = former.clone();
-        old.run(move || listing.release(&Default::default()));
+        old.run(move || listing.release());
         let mut listed = Vec::from_iter(former.ledger().borrow().all());
         assert_eq!(listed.len(), streams.len());
         listed.push(Connection { client: live.local_addr().unwrap(), port: 6432 });

@@ -55,16 +55,22 @@ fn a_connection_that_is_closed_after_the_removal_is_reset_by_the_next_owner() {
         let [old, new, client] = [0, 1, 2].map(|host| testbed.machine(host));
         let [old_keeper, new_keeper] = [old, new].map(|machine| machine.run(Keeper::start).unwrap());
         let (address, ip) = ("10.0.0.100/24", IpAddr::from([10, 0, 0, 100]));
+        let (former, next) = (Connections::new(ip), Connections::new(ip));
+        let release = || {
+            let former = former.clone();
+            old.run(move || former.release());
+        };
+        // An agent begins without the address.
+        release();
+        old_keeper.set_connections(vec![former.clone()]);
         apply(old, &old_keeper, address, "net", OWN);
         let listener = old.run(|| TcpListener::bind("0.0.0.0:5432")).unwrap();
         let mut stream = client.run_blocking(move || TcpStream::connect((ip, 5432))).unwrap();
         stream.set_read_timeout(Some(LIMIT)).unwrap();
 
-        let left_open = apply(old, &old_keeper, address, "net", Desired::Release).left_open;
+        apply(old, &old_keeper, address, "net", Desired::Release);
         drop(listener);
-        let (former, next) = (Connections::new(ip), Connections::new(ip));
-        let listing = former.clone();
-        old.run(move || listing.release(&left_open));
+        release();
         let listed = Vec::from_iter(former.ledger().borrow().all());
         assert_eq!(listed.len(), 1);
 
