@@ -141,8 +141,8 @@ impl Collector {
                 false => None,
             }
         };
-        let reuse = if fresh { Duration::ZERO } else { REUSE };
-        let collected = shared(&self.last, inquiry, |_| reuse, Box::pin(self.collect(&layers, report, inquiry)));
+        let reuse = if fresh || inquiry == Inquiry::SlowDiagnostics { Duration::ZERO } else { REUSE };
+        let collected = cached(&self.last, inquiry, |_| reuse, Box::pin(self.collect(&layers, report, inquiry)));
         let ((problems, poolers), login, equivalence, restricted, mut collected) = tokio::join!(
             self.consoles.inspect(inquiry, report),
             self.postgres.login_obstacle(fresh),
@@ -219,7 +219,7 @@ impl Collector {
         let text = self.postgres.hba().text().await;
         let reuse = |(then, rules): &ReadRules| stable_for(inquiry, rules.is_ok() && text.is_some() && *then == text);
         let read = async { (text.clone(), self.in_turn(timeout_of(inquiry), self.postgres.hba_rules()).await) };
-        shared(&self.hba_rules, inquiry, reuse, read).await.1
+        cached(&self.hba_rules, inquiry, reuse, read).await.1
     }
 
     /// What this member's PostgreSQL and its host's files show.
@@ -285,14 +285,13 @@ fn timeout_of(inquiry: Inquiry) -> Duration {
     if inquiry == Inquiry::SlowDiagnostics { SLOW_TIMEOUT } else { FACT_TIMEOUT }
 }
 
-/// A slow inquiry shares no work, because a request that waited for it would miss its own deadline.
-async fn shared<T: Clone>(
+async fn cached<T: Clone>(
     cache: &Cache<T>,
     inquiry: Inquiry,
     reuse: impl FnOnce(&T) -> Duration,
     work: impl Future<Output = T>,
 ) -> T {
-    if inquiry == Inquiry::SlowDiagnostics { work.await } else { cache.get(reuse, work).await }
+    if inquiry == Inquiry::SlowDiagnostics { cache.get_alone(reuse, work).await } else { cache.get(reuse, work).await }
 }
 
 async fn in_time<T>(limit: Duration, work: impl Future<Output = Result<T, impl ToString>>) -> Result<T, String> {

@@ -25,4 +25,13 @@ impl<T: Clone> Cache<T> {
         let result = inspect.await;
         last.insert((mono(), result)).1.clone()
     }
+
+    /// For an inspection that may take longer than other requests wait, and so is not shared with them.
+    pub async fn get_alone(&self, reuse: impl FnOnce(&T) -> Duration, inspect: impl Future<Output = T>) -> T {
+        let last = self.0.try_lock().ok().and_then(|last| last.clone());
+        match last.filter(|(ended, result)| *ended + reuse(result) > mono()) {
+            Some((_, result)) => result,
+            None => inspect.await,
+        }
+    }
 }
