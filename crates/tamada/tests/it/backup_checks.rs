@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt as _;
 use serde_json::{Value, json};
 use tamada_wire::backup_tasks::{BackupTasks, Task};
 
-use crate::cluster::{TestCluster, server_program, wait};
+use crate::cluster::{TestCluster, pg_bin, wait};
 use crate::dcs::DcsKind;
 use crate::testbed::pgbackrest;
 
@@ -187,7 +187,7 @@ fn whatever_keeps_the_newest_commit_from_being_restored_is_reported_and_cured() 
     // A load by hand leaves no gap in the archive.
     ctl(&cluster, &["pause", "--wait"], 0, &[]);
     let by_hand = |program: &str, arguments: &[&str]| {
-        let mut command = cluster.command(&server_program(program));
+        let mut command = cluster.command(&pg_bin().join(program));
         command.args(arguments).env("PGDATA", cluster.data_dir(0)).stdin(std::process::Stdio::null());
         assert!(command.status().unwrap().success());
         let cycles = || cluster.log(0).matches("PAUSE: ").count();
