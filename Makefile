@@ -31,7 +31,7 @@ help:
 	@sed -n '/^$$/q; s/^# \{0,1\}//p' Makefile
 
 demo: rust-if-missing
-	@echo 'On two cores, the first run takes about seven minutes to install and build, and later ones a few seconds.'
+	@echo 'On two cores, the first run takes about five minutes to install and build, and later ones a few seconds.'
 	@scripts/need.sh rust compiler cluster $(filter etcd3,$(DCS))
 	@scripts/demo.sh
 
@@ -43,11 +43,11 @@ TEST_NEEDS = rust compiler cluster etcd3 zookeeper routing dns drivers backup li
 
 test: rust-if-missing
 ifdef FEATURE
-	@echo 'On two cores of 2.0 GHz, this takes about 10 minutes, and the first build 17 more.'
+	@echo 'On two cores of 2.0 GHz, this takes up to 10 minutes, and the first run 15 more.'
 	@scripts/need.sh $(TEST_NEEDS) browser
 	@scripts/test.sh --feature '$(FEATURE)'
 else
-	@echo 'On two cores of 2.0 GHz, this takes about 20 minutes, and the first build 20 more.'
+	@echo 'On two cores of 2.0 GHz, this takes about 20 minutes, and the first run 15 more.'
 	@scripts/need.sh $(TEST_NEEDS)
 	@scripts/test.sh
 endif
@@ -55,6 +55,7 @@ endif
 test-all: test-with-slow package-test
 
 test-with-slow: rust-if-missing
+	@echo 'On two cores of 2.0 GHz, the tests take about 90 minutes, and the first run 15 more.'
 	@scripts/need.sh $(TEST_NEEDS) browser packaging containers
 	@scripts/test.sh --all
 

@@ -6,7 +6,7 @@ find_nextest() {
   if cargo nextest show-config version >/dev/null 2>&1; then return; fi
   local version=0.9.143
   if ! [ -x "$cache/nextest-$version/bin/cargo-nextest" ]; then
-    say "Building cargo-nextest into $cache, once. That takes about four minutes."
+    say "Building cargo-nextest into $cache, once. That adds about three minutes."
     env -u CARGO_TARGET_DIR CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false \
       cargo install --quiet --locked --debug --root "$cache/nextest-$version" "cargo-nextest@$version"
   fi
