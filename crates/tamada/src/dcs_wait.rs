@@ -152,7 +152,8 @@ impl<'a> DcsWait<'a> {
         match data {
             Ok(None) => {}
             Ok(Some(data)) => {
-                return Err(FatalError::new(format!("{data} [{}]\nHint: {}", Code::SystemIdMismatch, data.hint())));
+                let message = format!("{data} [{}]\nHint: {}", Code::SystemIdMismatch, data.hint());
+                return self.refuse_data(message).await.map(|()| None);
             }
             // A worker needs no access to the other workers' keys.
             Err(DcsError::Refused(why)) => {
@@ -186,6 +187,22 @@ impl<'a> DcsWait<'a> {
             Attempt::Unreachable(reason) => self.read_failed(DcsError::unreachable(reason)).await?,
         }
         Ok(None)
+    }
+
+    /// An exit would stop this member's voter too, so an agent with one waits for other data or another group.
+    async fn refuse_data(&mut self, message: String) -> Result<(), FatalError> {
+        if self.checked().dcs.raft().is_none_or(|raft| raft.voter.is_none()) {
+            return Err(FatalError::new(message));
+        }
+        if !self.was_just_logged(&message) {
+            tracing::error!("{message}");
+            systemd::notify_status("the data belongs to another Citus group");
+            self.logged = Some((message, clock::now().mono));
+        }
+        if self.may_stop_primary() {
+            self.stop_primary("demoting self because the data belongs to another Citus group").await;
+        }
+        Ok(())
     }
 
     async fn stop_primary(&self, message: &str) {

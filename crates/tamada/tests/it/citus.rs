@@ -87,25 +87,32 @@ fn renumber(cluster: &TestCluster, member: usize, from: u32, to: u32) {
 }
 
 /// The member's data is group 1's.
-fn refuse_in_group(cluster: &mut TestCluster, member: usize, group: u32) {
+fn refuse_in_group(cluster: &mut TestCluster, member: usize, group: u32, has_voter: bool) {
     const REFUSAL: &str = "belongs to Citus group 1";
     cluster.stop(member);
     renumber(cluster, member, 1, group);
     let control_file = cluster.data_dir(member).join("global/pg_control");
     let before = fs::read(&control_file).unwrap();
+    let earlier = cluster.log(member).matches(REFUSAL).count();
     cluster.start(member);
-    assert_eq!(cluster.wait_for_exit(member), Some(1));
-    assert!(cluster.log(member).contains(REFUSAL));
+    wait("the data is refused", || (cluster.log(member).matches(REFUSAL).count() > earlier).then_some(()));
     assert!(fs::read(&control_file).unwrap() == before);
     let (why, _) = cluster.ctl(member, &["why"]);
     assert!(why.contains(REFUSAL) && why.contains("[system-id-mismatch]"), "{why}");
+    if has_voter {
+        let (voters, _) = cluster.ctl(0, &["store", "status"]);
+        assert!(voters.contains("Leader") && !voters.contains("unreachable"), "{voters}");
+        cluster.stop(member);
+    } else {
+        assert_eq!(cluster.wait_for_exit(member), Some(1));
+    }
 }
 
 #[test]
 #[ignore = "make test-all"]
 fn refused_data_returns_to_its_group_or_founds_one_at_the_operators_word() {
     let mut formation = Formation::start(TestCluster::new(EMBEDDED, 3), &[0, 1, 1]);
-    refuse_in_group(&mut formation.cluster, 1, 0);
+    refuse_in_group(&mut formation.cluster, 1, 0, true);
     assert!(formation.cluster.log(1).contains("move the directory away to clone group 0's leader"));
     let why = formation.ctl("why --group 0", "the leader is a");
     assert!(!why.contains("\nb:"), "{why}");
@@ -114,7 +121,7 @@ fn refused_data_returns_to_its_group_or_founds_one_at_the_operators_word() {
     formation.cluster.start(1);
     formation.wait_for_nodes(&[0, 2], &[1]);
 
-    refuse_in_group(&mut formation.cluster, 1, 2);
+    refuse_in_group(&mut formation.cluster, 1, 2, true);
     fs::write(formation.cluster.data_dir(1).join("tamada.citus-group"), "2\n").unwrap();
     formation.cluster.start(1);
     wait_for_primary(&formation.cluster, 1);
@@ -161,7 +168,7 @@ fn a_hung_coordinator_delays_no_failover() {
     formation.wait_for_nodes(&[0, primary], &[3 - primary]);
     formation.sql(0, INSERT).unwrap();
 
-    refuse_in_group(&mut formation.cluster, 3 - primary, 2);
+    refuse_in_group(&mut formation.cluster, 3 - primary, 2, false);
 }
 
 #[test]
