@@ -74,6 +74,17 @@ deploy_in_one_command() {
   changes_nothing
 }
 
+# As an update of the package does on one host.
+lose_the_extensions_library() {
+  local replica
+  settle db1 1
+  replica=$(other_than "$leader")
+  quietly "$replica" 'mv /usr/lib/postgresql/*/lib/timescaledb-[0-9]*.so .'
+  await "doctor names the library" on "$leader" "{ tamadactl doctor || true; } | grep '^warning.*$replica.*timescaledb-[0-9]'"
+  quietly "$replica" 'mv timescaledb-*.so /usr/lib/postgresql/*/lib'
+  healthy db1
+}
+
 edit_the_file() {
   # To override a default is no finding of doctor, which would stop the patching later.
   sql db1 "alter system set maintenance_work_mem = '99MB'" >/dev/null
@@ -147,6 +158,8 @@ patch_under_writes() {
   quietly db3 'systemctl start tamada-witness'
   healthy db1
 
+  quietly db3 'apt install --reinstall ./tamada_*.deb'
+  expect db1 'tamadactl doctor' 'the voter on witness needs a restart, because an update has replaced tamada'
   on_control "$(playbook patch --check)"
   [ "$(boot_ids db1 db2 db3)" = "$before" ] || fail "--check has rebooted a host."
   expect "$leader" 'dpkg -s patched' 'Version: 1'
@@ -259,8 +272,8 @@ with_ansible() {
   mkdir -p "$work/control/group_vars"
   say 'tamada_doctor_ignore: [disk-space-low, disk-inodes-low]' |
     tee "$work/control/group_vars"/tamada_{databases,witnesses}.yml >/dev/null
-  for step in fresh_hosts check_before_the_first_run deploy_in_one_command edit_the_file never_a_second_cluster \
-    mistaken_addresses lose_ssh_while_patching patch_under_writes add_hosts_with_an_interruption replace_a_lost_host \
+  for step in fresh_hosts check_before_the_first_run deploy_in_one_command lose_the_extensions_library \
+    edit_the_file never_a_second_cluster mistaken_addresses lose_ssh_while_patching patch_under_writes add_hosts_with_an_interruption replace_a_lost_host \
     secrets_and_host_settings remove_only_when_told no_secret_was_shown interrupt_a_first_run; do
     say "[$SECONDS s]   ${step//_/ }"
     "$step"

@@ -10,6 +10,7 @@ pub mod error_chain;
 pub mod file;
 pub mod http;
 pub mod privilege;
+pub mod replaced;
 pub mod resolver;
 pub mod silence;
 pub mod tls;

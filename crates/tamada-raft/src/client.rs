@@ -122,6 +122,8 @@ pub struct StoreStatus {
     pub disk_problem: Option<String>,
     /// The reporting node reaches a majority of the voters, but not the Raft leader.
     pub is_cut_off: bool,
+    /// The program and the libraries that an update has replaced under the reporting node.
+    pub replaced: Vec<String>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -11,7 +11,6 @@ mod hba;
 mod host;
 mod parameters;
 mod preconditions;
-mod replaced;
 mod routing;
 mod trials;
 mod volumes;

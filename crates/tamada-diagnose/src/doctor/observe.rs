@@ -91,6 +91,8 @@ pub struct DcsNode {
     pub version: Option<String>,
     /// The release to upgrade to, if this one can revoke a live lease.
     pub fixed_in: Option<&'static str>,
+    /// The files that an update has replaced under a node of the embedded store.
+    pub replaced: Vec<String>,
 }
 
 pub struct ClusterFacts {
@@ -219,12 +221,10 @@ async fn etcd_nodes(config: &Etcd3Config) -> DcsNodes {
                 dcs.alarms.extend(status.alarms.iter().map(|alarm| format!("{address}: {}", alarm.trim())));
                 DcsNode {
                     address,
-                    name: None,
-                    problem: None,
-                    remedy: None,
                     responds: true,
                     version: Some(status.version),
                     fixed_in: status.fixed_in,
+                    ..DcsNode::default()
                 }
             }
             Err(problem) => DcsNode {
@@ -243,11 +243,13 @@ fn raft_nodes(statuses: &NodeStatuses, configured: Vec<String>) -> DcsNodes {
     let voters = members.map(|voters| voters.map(|voter| voter.address.clone()).collect());
     let lists_voters = voters.is_some();
     let listed = || statuses.responses().flat_map(|status| &status.members);
+    let of = |address: &str| statuses.responses().find(|status| status.address == address);
     let node = |address: String| DcsNode {
         name: listed().filter(|node| node.address == address).find_map(|node| node.name.clone()),
         problem: statuses.problem_of(&address),
         remedy: statuses.remedy_for(&address),
-        responds: statuses.responses().any(|status| status.address == address),
+        responds: of(&address).is_some(),
+        replaced: of(&address).map(|status| status.replaced.clone()).unwrap_or_default(),
         address,
         ..DcsNode::default()
     };

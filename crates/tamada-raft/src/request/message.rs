@@ -184,6 +184,8 @@ struct Status {
     disk_problem: Option<String>,
     #[prost(bool, tag = "15")]
     is_cut_off: bool,
+    #[prost(string, repeated, tag = "16")]
+    replaced: Vec<String>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -400,6 +402,7 @@ impl From<&StoreStatus> for Status {
             warnings: status.warnings,
             disk_problem: status.disk_problem,
             is_cut_off: status.is_cut_off,
+            replaced: status.replaced,
         }
     }
 }
@@ -422,6 +425,7 @@ impl From<Status> for StoreStatus {
             warnings: status.warnings,
             disk_problem: status.disk_problem,
             is_cut_off: status.is_cut_off,
+            replaced: status.replaced,
         }
     }
 }

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use tamada_config::is_misplaced_setting;
 use tamada_model::document::scalar_text;
 use tamada_model::{PgMajor, Unverified, shell_word};
-use tamada_wire::diagnostics::{Diagnostics, Trial, Verdict};
+use tamada_wire::diagnostics::{Trial, Verdict};
 
-use super::{Input, facts, restricted, trials};
+use super::{Input, facts, host, restricted, trials};
 use crate::doctor::finding::{Code, Findings, Status};
-use crate::doctor::observe::{Diagnosed, MemberFacts};
+use crate::doctor::observe::MemberFacts;
 
 pub fn timing(input: &Input<'_>, findings: &mut Findings) -> String {
     let settings = &input.cluster.settings;
@@ -46,6 +46,7 @@ pub fn restarts(input: &Input<'_>, findings: &mut Findings) -> String {
         next_start(member, findings);
         replaced_files(input, member, findings);
     }
+    replaced_under_witnesses(input, findings);
     "no restart is pending".to_owned()
 }
 
@@ -67,15 +68,11 @@ fn next_start(member: &MemberFacts, findings: &mut Findings) {
 
 /// The packages keep needrestart away from the agents, so nothing else tells the operator.
 fn replaced_files(input: &Input<'_>, member: &MemberFacts, findings: &mut Findings) {
-    let (name, Ok(Diagnosed { facts: Diagnostics { host: Ok(host), .. }, .. })) =
-        (member.name.as_str(), &member.diagnostics)
-    else {
-        return;
-    };
+    let (name, Ok(Ok(host))) = (member.name.as_str(), member.diagnostics.as_ref().map(host)) else { return };
     let (subject, files, hint) = if !host.replaced_in_agent.is_empty() {
         let hint = format!(
             "on one host at a time, run sudo systemctl restart tamada; on the leader, first tamadactl switchover {}. \
-             Then restart tamada-witness, tamada-router and tamada-pgbouncer on the other updated hosts",
+             Restart tamada-router and tamada-pgbouncer on the application hosts that were updated too",
             input.scope
         );
         ("the agent", &host.replaced_in_agent, hint)
@@ -84,9 +81,25 @@ fn replaced_files(input: &Input<'_>, member: &MemberFacts, findings: &mut Findin
     } else {
         return;
     };
-    let files = Vec::from_iter(files.iter().map(String::as_str)).join(", ");
-    let message = format!("{subject} on {name} needs a restart, because an update has replaced {files}");
-    findings.add(Status::Warning, Code::RestartPending, message).on(name).hint(hint);
+    findings.add(Status::Warning, Code::RestartPending, needs_restart(subject, name, files)).on(name).hint(hint);
+}
+
+/// A member's voter runs in its agent.
+fn replaced_under_witnesses(input: &Input<'_>, findings: &mut Findings) {
+    for node in input.dcs.nodes.iter().filter(|node| !node.replaced.is_empty()) {
+        let name = node.name.as_ref().unwrap_or(&node.address);
+        if input.cluster.members.iter().all(|member| member.name.as_str() != name) {
+            findings
+                .add(Status::Warning, Code::RestartPending, needs_restart("the voter", name, &node.replaced))
+                .about(name)
+                .hint("while the other voters are healthy, run there: sudo systemctl restart tamada-witness");
+        }
+    }
+}
+
+fn needs_restart<'a>(subject: &str, host: &str, files: impl IntoIterator<Item = &'a String>) -> String {
+    let files = Vec::from_iter(files.into_iter().map(String::as_str)).join(", ");
+    format!("{subject} on {host} needs a restart, because an update has replaced {files}")
 }
 
 pub fn settings(input: &Input<'_>, findings: &mut Findings) -> String {
