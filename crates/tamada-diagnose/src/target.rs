@@ -6,7 +6,7 @@ use std::time::Duration;
 use tamada_api::client::Client;
 use tamada_config::{CtlSettings, LocalConfig};
 use tamada_dcs::{Dcs, DcsError};
-use tamada_model::{Cluster, CtlConfig, DcsConfig, MemberName};
+use tamada_model::{Cluster, CtlConfig, DcsConfig, Lsn, MemberName, Timeline};
 use tamada_wire::rest::ClusterMode;
 
 use crate::secrets;
@@ -51,6 +51,11 @@ pub struct NamedCluster {
 impl NamedCluster {
     pub fn mode(&self) -> ClusterMode {
         ClusterMode::of_config(&self.config_in_force())
+    }
+
+    /// The end of the WAL that a member shares with the cluster. `/history` does not describe a standby cluster's source.
+    pub fn shared_position(&self, timeline: Option<Timeline>, position: Lsn) -> Lsn {
+        if self.mode().standby_cluster { position } else { self.cluster.effective_position(timeline, position) }
     }
 
     /// The dynamic configuration as members use it: invalid values are replaced by the last valid ones.

@@ -91,7 +91,7 @@ async fn show_notes(ctx: &mut Context, named: &NamedCluster, format: Format) {
     }
     ctx.console.flush();
     if format.is_table() && ctx.console.is_terminal() {
-        for correction in corrections(&named.cluster, named.mode().standby_cluster) {
+        for correction in corrections(named) {
             ctx.console.print(format_args!(" Warning: {correction}; see: {} why {scope}", ctx.prog));
         }
         for (name, _) in named.cluster.lost_members() {
@@ -103,7 +103,8 @@ async fn show_notes(ctx: &mut Context, named: &NamedCluster, format: Format) {
 }
 
 /// What the agents act on, where patronictl's columns suggest something else.
-fn corrections(cluster: &Cluster, is_standby_cluster: bool) -> Vec<String> {
+fn corrections(named: &NamedCluster) -> Vec<String> {
+    let cluster = &named.cluster;
     let holder = cluster.leader_name().filter(|_| cluster.running_leader().is_none());
     let of_leader = holder.map(|name| format!("{name} holds the leader lock, but does not run as the primary"));
     let of_member = |(name, member): (&MemberName, &Arc<Member>)| {
@@ -111,8 +112,8 @@ fn corrections(cluster: &Cluster, is_standby_cluster: bool) -> Vec<String> {
         if data.needs_reinitialize() || data == DataState::PredatesRecovery {
             return Some(format!("{name} {}", data.describe()));
         }
-        let position = position.filter(|_| !is_standby_cluster && cluster.leader_name() != Some(name))?;
-        let shared = cluster.effective_position(member.timeline, position);
+        let position = position.filter(|_| cluster.leader_name() != Some(name))?;
+        let shared = named.shared_position(member.timeline, position);
         let lag = cluster.status.optime.since(shared).pretty();
         (shared < position)
             .then(|| format!("{name} has left the cluster's history at {shared}, so it lacks {lag} of WAL"))
@@ -155,7 +156,7 @@ mod tests {
         };
         let mut with = |name: &str, member| {
             cluster.members.insert(name.into(), Arc::new(member));
-            corrections(&cluster, false).join("; ")
+            corrections(&NamedCluster { scope: "test".into(), group: None, cluster: cluster.clone() }).join("; ")
         };
         assert!(with("a", member(Role::Replica, 2, DataState::Current)).starts_with("a holds the leader lock, but"));
         assert_eq!(with("a", member(Role::Primary, 2, DataState::Current)), "");

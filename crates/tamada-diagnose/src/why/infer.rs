@@ -20,13 +20,7 @@ pub struct Problem {
 
 /// The diagnoses of the wanted members, or of all, by name.
 pub fn members(survey: &Survey, wanted: &[String]) -> Result<Vec<MemberWhy>, String> {
-    let is_listed = |slot: &str| survey.members.keys().any(|name| name.slot_name() == slot);
-    let lost = || survey.cluster().into_iter().flat_map(Cluster::lost_members).map(|(name, _)| name);
-    // A member that is not in the roster is known only by its slot.
-    let slots = survey.cluster().into_iter().flat_map(Cluster::absent_members);
-    let slots = slots.filter(|slot| !is_listed(slot) && lost().all(|name| name.slot_name() != *slot));
-    let absent: Vec<&str> =
-        lost().filter(|name| !survey.members.contains_key(*name)).map(MemberName::as_str).chain(slots).collect();
+    let absent = survey.cluster().map(Cluster::absent_names).unwrap_or_default();
     let mut members: Vec<MemberWhy> =
         survey.members.iter().filter_map(|(name, response)| of_response(name, response, survey)).collect();
     if wanted.is_empty() {
@@ -193,8 +187,8 @@ fn of_status(name: &MemberName, status: &MemberStatus, survey: &Survey) -> Membe
         return why;
     }
     let mut cause = "this member runs Patroni or an older Tamada, which does not report its reasons".to_owned();
-    let published = cluster.map(|cluster| cluster.status.optime);
-    if let Some((mine, published)) = status.position().zip(published)
+    if let Some((named, position)) = survey.dcs.as_ref().ok().zip(status.position())
+        && let (mine, published) = (named.shared_position(status.timeline, position), named.cluster.status.optime)
         && mine < published
     {
         let lag = (published - mine).pretty();

@@ -336,7 +336,8 @@ fn lag(mine: Lsn, leader: Lsn, allowed: WalBytes, view: &View<'_>) -> String {
 }
 
 fn known_loss(view: &View<'_>) -> Option<String> {
-    let (mine, published) = (view.wal_position()?, view.cluster()?.status.optime);
+    let cluster = view.cluster()?;
+    let (mine, published) = (own_effective_position(view, cluster).or(view.wal_position())?, cluster.status.optime);
     (mine < published).then(|| format!("at least {} of WAL", (published - mine).pretty()))
 }
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tamada_model::{Code, LocalWal, Probe, Severity, Standstill, Upstream, WalSource};
 
+use crate::rules::race::own_effective_position;
 use crate::rules::upstream;
 use crate::types::view::View;
 
@@ -46,7 +47,8 @@ pub(super) fn not_streaming(view: &View<'_>) -> Option<(Code, Text)> {
     if has_archive && !should_stream(view) {
         return None;
     }
-    let positions = view.wal_position().zip(view.cluster().map(|cluster| cluster.status.optime));
+    let positions =
+        view.cluster().and_then(|cluster| Some((own_effective_position(view, cluster)?, cluster.status.optime)));
     let lag = positions.filter(|(mine, leader)| mine < leader);
     let lag = lag.map(|(mine, leader)| format!(", and is {}", behind("the leader", mine, leader))).unwrap_or_default();
     let summary = format!("PostgreSQL does not stream from its upstream{lag}");

@@ -58,10 +58,7 @@ fn member_with_more(named: &NamedCluster, candidate: &MemberName, own: Lsn) -> O
 
 fn position(named: &NamedCluster, member: &Member) -> Option<Lsn> {
     let position = member.xlog_location.max(member.receive_lsn).max(member.replay_lsn)?;
-    Some(match named.mode().standby_cluster {
-        true => position,
-        false => named.cluster.effective_position(member.timeline, position),
-    })
+    Some(named.shared_position(member.timeline, position))
 }
 
 /// The logical slots that the candidate's promotion would lose. A candidate that is slow to respond is left out.
