@@ -112,6 +112,13 @@ fn a_driver_stores_its_rows_or_gets_an_error() {
         let errors = finish(["one", "two"].map(|suffix| Writer::start(hosts, PQ, POOLER, suffix, "")).into());
         assert!(!errors.is_empty() && errors.iter().all(|error| error.contains("unnamed prepared")), "{errors:?}");
 
+        // The manual's first warning: no setting of PgBouncer prevents this loss.
+        let careless = Writer::start(hosts, PDO, POOLER, "defaults", "");
+        careless.goes_on(hosts);
+        drop(careless.process);
+        assert!(Writer::output(hosts, &careless.table).0.contains(&2));
+        assert_eq!(sql(hosts, "postgres", "select count(*) from pdo_defaults where number % 2 = 0").trim(), "0");
+
         let fit = [(PDO, "pooled"), (PQ, "pooled"), (PGX, ""), (RAILS, ""), (JS, "")];
         let writers = fit.map(|(driver, setting)| Writer::start(hosts, driver, POOLER, "pooler", setting));
         writers.iter().for_each(|writer| writer.goes_on(hosts));
