@@ -29,6 +29,8 @@ pub const ON_DEFAULT_PORT: &str = "has port 5432, so every program on its host i
                                    commits without an error, and tools such as pg_restore lose their settings";
 pub const MOVE_HINT: &str = "move it to port 6432 with `tamada init client --pooler-port 6432`, as in \
                              operate/application-host.md of the manual";
+/// PgBouncer's default.
+pub const USUAL_PORT: u16 = 6432;
 /// The name becomes part of a role's, which has at most 63 bytes.
 const MAX_NAME: usize = 49;
 
@@ -62,6 +64,21 @@ impl Pooler {
 
     pub fn address(&self) -> String {
         authority(&self.host, self.port)
+    }
+}
+
+/// PgBouncer's major and minor version.
+#[derive(Clone, Copy, PartialEq, PartialOrd, Debug)]
+pub struct Version(pub u32, pub u32);
+
+impl Version {
+    /// Version 1.21 has prepared statements, but does not notice that a pooler's `DISCARD ALL` drops them.
+    pub const WITH_PREPARED: Self = Self(1, 22);
+
+    /// From `1.24.1` or `PgBouncer 1.24.1`.
+    pub fn parse(text: &str) -> Option<Self> {
+        let mut numbers = text.split(|c: char| !c.is_ascii_digit()).filter_map(|word| word.parse().ok());
+        Some(Self(numbers.next()?, numbers.next()?))
     }
 }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use tamada_config::pooler::CONSOLE_USER;
+use tamada_config::pooler::{CONSOLE_USER, Version};
 use tamada_model::Wait;
 use tamada_net::error_chain::chain;
 use tamada_pg_client::{ClientError, ResultSet, Session};
@@ -98,7 +98,7 @@ impl Console {
     async fn shows_no_obstacle(&mut self) -> Result<bool, ConsoleError> {
         let version = self.version().await?.unwrap_or_default();
         // Version 1.18 has no `SHOW STATE`.
-        if is_before(&version, [1, 19]) {
+        if Version::parse(&version) < Some(Version(1, 19)) {
             return Ok(false);
         }
         let admins = self.setting("admin_users").await?.unwrap_or_default();
@@ -231,10 +231,6 @@ pub(crate) async fn resume(target: &Target) -> Result<(), ConsoleError> {
 pub(crate) async fn attempt<T>(work: impl Future<Output = Result<T, ConsoleError>>) -> Result<T, ConsoleError> {
     let timed_out = |_| Err(no_response(ATTEMPT_TIMEOUT));
     tokio::time::timeout(ATTEMPT_TIMEOUT, work).await.unwrap_or_else(timed_out)
-}
-
-pub(crate) fn is_before(version: &str, other: [u32; 2]) -> bool {
-    version.split('.').map_while(|part| part.parse::<u32>().ok()).lt(other)
 }
 
 pub(crate) fn no_response(timeout: Duration) -> ConsoleError {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tamada_config::CheckedConfig;
-use tamada_config::pooler::Pooler;
+use tamada_config::pooler::{Pooler, Version};
 
 use crate::console::{self, Console, ConsoleError};
 use crate::target::{self, Target};
@@ -154,9 +154,8 @@ impl PgBouncers {
         });
         let finding = match facts.await {
             Ok((session_pools, version, max_prepared_statements)) => {
-                // A pooler runs `DISCARD ALL`, and version 1.21 does not notice that this drops its statements.
-                let is_too_old =
-                    is_pooler && version.as_deref().is_some_and(|version| console::is_before(version, [1, 22]));
+                let parsed = version.as_deref().and_then(Version::parse);
+                let is_too_old = is_pooler && parsed.is_some_and(|version| version < Version::WITH_PREPARED);
                 inspection.version = version;
                 match max_prepared_statements.as_deref() {
                     _ if !session_pools.is_empty() => Some(Finding::SessionPools(session_pools)),

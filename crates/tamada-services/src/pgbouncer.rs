@@ -85,7 +85,7 @@ fn pooler_remedy(pooler: &Pooler, error: &ConsoleError) -> String {
     match error {
         ConsoleError::Unreachable(_) => {
             let other_port = (pooler.port == POSTGRES_PORT).then(|| {
-                let usual = Pooler { port: 6432, ..pooler.clone() }.address();
+                let usual = Pooler { port: tamada_config::pooler::USUAL_PORT, ..pooler.clone() }.address();
                 format!("if PgBouncer has port 6432, run `tamadactl pooler add {name}={usual}`. Otherwise ")
             });
             format!(

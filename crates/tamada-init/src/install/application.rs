@@ -9,6 +9,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use tamada_config::pooler::Version;
 use tamada_config::{LocalConfig, check_for_router, format_errors};
 use tamada_model::Document;
 
@@ -108,24 +109,13 @@ pub fn install(application: &Application, options: &InstallOptions, script: &mut
         installed.as_ref().map_or(Ok(None), |installed| obstacle_to_update(installed, application, options))?;
     let is_update = installed.is_some() && obstacle.is_none();
     let user = User::find(options.user.as_deref().unwrap_or(Service::Router.user()))?;
-    let pgbouncer = application.has_pooler().then(pooler::Version::installed).transpose()?;
+    let pgbouncer = application.has_pooler().then(pooler::installed_version).transpose()?;
     // The operator may have edited either file.
     let path = if is_update { target } else { source }.join(ROUTER_FILE);
     let router = parse(&text_to_install(ROUTER_FILE, options, is_update)?, &path)?;
     check_for_router(&router).map_err(|errors| HostError::Invalid { path, errors: format_errors(&errors) })?;
-    let router_port = address(router.document(), READ_WRITE).map_or(application.router_port(), |(_, port)| port);
-    let (mut batch, mut pooler_settings, mut kept) = (Batch::default(), String::new(), Vec::new());
-    batch.directory(target, PUBLIC_DIRECTORY);
-    for name in files(application) {
-        let (mut text, mut new) = (text_to_install(name, options, is_update)?, generated_text(name, options)?);
-        if let Some(version) = pgbouncer.filter(|_| name == SETTINGS) {
-            let (generated, actual) = (through_router(application.router_port()), through_router(router_port));
-            [text, new] = [text, new].map(|text| version.complete(&text).replace(&generated, &actual));
-            pooler_settings = text.clone();
-        }
-        kept.extend((text != new).then_some(name));
-        batch.file(target.join(name), text, if [KEY, PASSWORDS].contains(&name) { user.owns(0o600) } else { PUBLIC });
-    }
+    let Files { mut batch, pooler_settings, kept } =
+        Files::prepare(application, options, is_update, router.document(), pgbouncer, &user)?;
     let pooler_port = pooler::port(&pooler_settings);
     if let Some(path) = setting(router.document(), DATA_DIR).map(Path::new) {
         if user.is_barred_from(path) {
@@ -176,18 +166,60 @@ pub fn install(application: &Application, options: &InstallOptions, script: &mut
     if let Some((host, port)) = address(router.document(), READ_WRITE).filter(|_| options.starts || !has_changes) {
         lines.push(primary_check::report(&host, port, &authority));
     }
-    lines.extend(pooler::default_port_warning(&pooler_settings));
-    lines.extend(pgbouncer.and_then(|version| version.warning(&pooler_settings)));
-    lines.extend(pooler::firewall_note(&pooler_settings));
-    if let Some(registration) = pooler_port.map(|port| registration(application, port)) {
-        lines.push(format!(
-            "The pooler admits no application until it is registered. If it is new, run this on a database host:\n  \
-             sudo tamadactl pooler add {registration}"
-        ));
-    }
-    lines.push(connection_settings(application, router.document(), pooler_port, &authority));
-    lines.extend(pooler_port.map(|_| format!("\n{}", tamada_ctl::POOLER_CAUTION)));
+    lines.extend(pgbouncer.into_iter().flat_map(|version| pooler::notes(&pooler_settings, version)));
+    lines.extend(next_steps(application, router.document(), pooler_port, &authority));
     Ok(lines.join("\n"))
+}
+
+/// The files to write.
+struct Files {
+    batch: Batch,
+    /// Empty without a pooler.
+    pooler_settings: String,
+    /// The files in which the operator's lines differ from the generated ones.
+    kept: Vec<&'static str>,
+}
+
+impl Files {
+    fn prepare(
+        application: &Application,
+        options: &InstallOptions,
+        is_update: bool,
+        router: &Document,
+        pgbouncer: Option<Version>,
+        user: &User,
+    ) -> Result<Self, Error> {
+        let target = Path::new(&options.config_dir);
+        let router_port = address(router, READ_WRITE).map_or(application.router_port(), |(_, port)| port);
+        let (mut batch, mut pooler_settings, mut kept) = (Batch::default(), String::new(), Vec::new());
+        batch.directory(target, PUBLIC_DIRECTORY);
+        for name in files(application) {
+            let (mut text, mut new) = (text_to_install(name, options, is_update)?, generated_text(name, options)?);
+            if let Some(version) = pgbouncer.filter(|_| name == SETTINGS) {
+                let (generated, actual) = (through_router(application.router_port()), through_router(router_port));
+                [text, new] = [text, new].map(|text| pooler::complete(&text, version).replace(&generated, &actual));
+                pooler_settings = text.clone();
+            }
+            kept.extend((text != new).then_some(name));
+            batch.file(
+                target.join(name),
+                text,
+                if [KEY, PASSWORDS].contains(&name) { user.owns(0o600) } else { PUBLIC },
+            );
+        }
+        Ok(Self { batch, pooler_settings, kept })
+    }
+}
+
+fn next_steps(application: &Application, router: &Document, pooler_port: Option<u16>, authority: &Path) -> Vec<String> {
+    let settings = connection_settings(application, router, pooler_port, authority);
+    let Some(port) = pooler_port else { return vec![settings] };
+    let registration = format!(
+        "The pooler admits no application until it is registered. If it is new, run this on a database host:\n  \
+         sudo tamadactl pooler add {}",
+        registration(application, port)
+    );
+    vec![registration, settings, format!("\n{}", tamada_ctl::POOLER_CAUTION)]
 }
 
 /// Why the host must be taken out first. A running service keeps its port, and a pooler's files have its name.

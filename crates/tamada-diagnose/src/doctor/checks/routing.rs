@@ -7,7 +7,7 @@ pub mod bypasses;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use tamada_config::pooler::{MOVE_HINT, ON_DEFAULT_PORT};
+use tamada_config::pooler::{MOVE_HINT, ON_DEFAULT_PORT, Pooler};
 use tamada_model::POSTGRES_PORT;
 use tamada_wire::diagnostics::{HbaRule, Routing};
 
@@ -76,10 +76,11 @@ pub fn routing(input: &Input<'_>, findings: &mut Findings) -> String {
 
 /// Only a PgBouncer that has answered counts, because an operator may have left the port out of `pooler add`.
 fn report_default_ports(reports: &[(&str, &Routing)], findings: &mut Findings) {
-    let is_default =
-        |address: &str| address.rsplit(':').next().and_then(|port| port.parse().ok()) == Some(POSTGRES_PORT);
+    let is_default = |name, address| Pooler::new(name, address).is_ok_and(|pooler| pooler.port == POSTGRES_PORT);
     let tried = reports.iter().flat_map(|(_, routing)| routing.poolers.iter().flatten());
-    let found = tried.filter(|pooler| pooler.version.is_some() && pooler.address.as_deref().is_some_and(is_default));
+    let found = tried.filter(|pooler| {
+        pooler.version.is_some() && pooler.address.as_ref().is_some_and(|address| is_default(&pooler.name, address))
+    });
     for name in BTreeSet::from_iter(found.map(|pooler| &pooler.name)) {
         let message = format!("the pooler {name} {ON_DEFAULT_PORT}");
         findings.add(Status::Note, Code::PoolerOnDefaultPort, message).about(name).hint(MOVE_HINT);

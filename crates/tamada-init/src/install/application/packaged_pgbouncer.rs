@@ -3,12 +3,13 @@
 use std::fs;
 use std::process::Command;
 
+use tamada_config::pooler::USUAL_PORT;
+
 use super::{ApplicationError, pooler};
 use crate::install::service::{self, has_systemd};
 
 const UNIT: &str = "pgbouncer";
 const SETTINGS: &str = "/etc/pgbouncer/pgbouncer.ini";
-const DEFAULT_PORT: u16 = 6432;
 
 /// That service, if nobody has configured it. It then has no database and no user, so it serves no client.
 pub struct Unconfigured;
@@ -17,8 +18,7 @@ impl Unconfigured {
     /// `None` if the service does not have this port, and will not take it at the next boot.
     pub fn on_port(port: u16) -> Result<Option<Self>, ApplicationError> {
         let property = |name| service::properties(UNIT, name).trim().to_owned();
-        let has_port =
-            fs::read_to_string(SETTINGS).is_ok_and(|text| pooler::port(&text).unwrap_or(DEFAULT_PORT) == port);
+        let has_port = fs::read_to_string(SETTINGS).is_ok_and(|text| pooler::port(&text).unwrap_or(USUAL_PORT) == port);
         if !(has_port
             && has_systemd()
             && (property("UnitFileState") == "enabled" || property("ActiveState") == "active"))

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use tamada_config::pooler::{MOVE_HINT, ON_DEFAULT_PORT, PREPARED, TOO_OLD_HINT};
+use tamada_config::pooler::{MOVE_HINT, ON_DEFAULT_PORT, PREPARED, TOO_OLD_HINT, Version};
 
 use super::ApplicationError;
 use crate::application::READ_WRITE_PORT;
@@ -10,45 +10,36 @@ use crate::application::pooler::{LOOKUP_DATABASE, PREPARED_STATEMENTS};
 
 /// Debian's place, which only root has in `PATH`.
 const PACKAGED: &str = "/usr/sbin/pgbouncer";
-/// Each commented setting, and the first version that supports it. Version 1.21 has prepared statements, but does not
-/// notice that `DISCARD ALL` drops them.
-const OPTIONAL: [(&str, Version); 2] = [(PREPARED_STATEMENTS, WITH_PREPARED), (LOOKUP_DATABASE, Version(1, 19))];
-const WITH_PREPARED: Version = Version(1, 22);
+/// Each commented setting, and the first version that supports it.
+const OPTIONAL: [(&str, Version); 2] =
+    [(PREPARED_STATEMENTS, Version::WITH_PREPARED), (LOOKUP_DATABASE, Version(1, 19))];
 
-/// The major and the minor version.
-#[derive(Clone, Copy, PartialEq, PartialOrd, Debug)]
-pub struct Version(u32, u32);
-
-impl Version {
-    pub fn installed() -> Result<Self, ApplicationError> {
-        let ask = |program: &str| Command::new(program).arg("--version").output().ok();
-        let output = ask("pgbouncer").or_else(|| ask(PACKAGED));
-        output
-            .and_then(|output| Self::parse(&String::from_utf8_lossy(&output.stdout)))
-            .ok_or(ApplicationError::NoPgBouncer)
-    }
-
-    /// From `PgBouncer 1.24.1`.
-    fn parse(text: &str) -> Option<Self> {
-        let mut numbers = text.split(|c: char| !c.is_ascii_digit()).filter_map(|word| word.parse().ok());
-        Some(Self(numbers.next()?, numbers.next()?))
-    }
-
-    /// Turns on the settings that this version supports, unless the operator has chosen a value.
-    pub fn complete(self, settings: &str) -> String {
-        let is_open = |line: &str| line[1..].split(' ').next().and_then(|key| value(settings, key)).is_none();
-        let supported = OPTIONAL.into_iter().filter(|(line, first)| self >= *first && is_open(line));
-        supported.fold(settings.to_owned(), |text, (line, _)| text.replace(line, &line[1..]))
-    }
-
-    pub fn warning(self, settings: &str) -> Option<String> {
-        let Self(major, minor) = self;
-        (self < WITH_PREPARED && value(settings, "max_prepared_statements").is_none())
-            .then(|| format!("Warning: PgBouncer {major}.{minor} is too old for {PREPARED}.\nHint: {TOO_OLD_HINT}."))
-    }
+pub fn installed_version() -> Result<Version, ApplicationError> {
+    let ask = |program: &str| Command::new(program).arg("--version").output().ok();
+    let output = ask("pgbouncer").or_else(|| ask(PACKAGED));
+    output
+        .and_then(|output| Version::parse(&String::from_utf8_lossy(&output.stdout)))
+        .ok_or(ApplicationError::NoPgBouncer)
 }
 
-pub fn default_port_warning(settings: &str) -> Option<String> {
+/// Turns on the settings that this version supports, unless the operator has chosen a value.
+pub fn complete(settings: &str, version: Version) -> String {
+    let is_open = |line: &str| line[1..].split(' ').next().and_then(|key| value(settings, key)).is_none();
+    let supported = OPTIONAL.into_iter().filter(|(line, first)| version >= *first && is_open(line));
+    supported.fold(settings.to_owned(), |text, (line, _)| text.replace(line, &line[1..]))
+}
+
+/// What the operator should know about a pooler with these settings.
+pub fn notes(settings: &str, version: Version) -> impl Iterator<Item = String> {
+    [default_port_warning(settings), version_warning(settings, version), firewall_note(settings)].into_iter().flatten()
+}
+
+fn version_warning(settings: &str, version @ Version(major, minor): Version) -> Option<String> {
+    (version < Version::WITH_PREPARED && value(settings, "max_prepared_statements").is_none())
+        .then(|| format!("Warning: PgBouncer {major}.{minor} is too old for {PREPARED}.\nHint: {TOO_OLD_HINT}."))
+}
+
+fn default_port_warning(settings: &str) -> Option<String> {
     (port(settings) == Some(READ_WRITE_PORT))
         .then(|| format!("Warning: this pooler {ON_DEFAULT_PORT}.\nHint: {MOVE_HINT}."))
 }
@@ -58,7 +49,7 @@ pub fn port(settings: &str) -> Option<u16> {
 }
 
 /// `None` if PgBouncer does not listen on every address.
-pub fn firewall_note(settings: &str) -> Option<String> {
+fn firewall_note(settings: &str) -> Option<String> {
     let port = port(settings).filter(|_| value(settings, "listen_addr") == Some("*"))?;
     Some(format!(
         "NOTE: open port {port} of this host to the members, and to no other host. PgBouncer rejects other hosts only \
@@ -93,11 +84,11 @@ mod tests {
             ("PgBouncer 1.22.0\nlibevent 2.1", Some("200"), Some("postgres")),
         ] {
             let version = Version::parse(printed).unwrap();
-            let completed = version.complete(&open);
+            let completed = complete(&open, version);
             assert_eq!(value(&completed, "max_prepared_statements"), prepared, "{printed}");
             assert_eq!(value(&completed, "auth_dbname"), lookup, "{printed}");
-            assert_eq!(version.warning(&completed).is_some(), prepared.is_none(), "{printed}");
-            assert_eq!(version.complete(&chosen), chosen);
+            assert_eq!(version_warning(&completed, version).is_some(), prepared.is_none(), "{printed}");
+            assert_eq!(complete(&chosen, version), chosen);
         }
     }
 }
