@@ -117,10 +117,9 @@ pub fn definition() -> Command {
                 .long(SYNC_STRICT)
                 .action(ArgAction::SetTrue)
                 .help("Never commit without a standby: commits wait while there is none, also for the first clone"),
-            Arg::new(FAST_FAILOVER)
-                .long(FAST_FAILOVER)
-                .action(ArgAction::SetTrue)
-                .help("Replace a lost primary within a second; a cut-off one can then serve stale reads for a moment"),
+            Arg::new(FAST_FAILOVER).long(FAST_FAILOVER).action(ArgAction::SetTrue).help(
+                "Replace a lost primary in about a second; a cut-off one can serve stale reads for a few seconds",
+            ),
             option(BACKUP_REPO, "REPOSITORY", "Back up to this shared directory, or to s3://BUCKET/PATH?region=NAME")
                 .value_parser(repository)
                 .conflicts_with(ADOPT),
