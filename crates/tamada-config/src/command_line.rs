@@ -7,6 +7,7 @@ use clap::error::{ContextKind, ErrorKind};
 use clap::{Arg, ArgAction, ArgGroup, Command, ValueHint, value_parser};
 
 use crate::ListenPorts;
+use crate::help::Help;
 
 pub const USAGE: &str = "\
 Usage: tamada run [CONFIG]        run the agent that manages PostgreSQL on this host
@@ -24,6 +25,33 @@ Usage: tamada run [CONFIG]        run the agent that manages PostgreSQL on this 
        tamada --generate-config [--dsn DSN] [FILE]
        tamada --version
 Without CONFIG the configuration is taken from PATRONI_* environment variables.";
+
+const AGENT_HELP: Help = Help::new(
+    "tamada run",
+    "reference/commands.md",
+    &[
+        "sudo -u postgres tamada --validate-config -i /etc/tamada/tamada.yml",
+        "tamada run /etc/tamada/tamada.yml    # what tamada.service runs",
+    ],
+);
+const VOTER_HELP: Help = Help::new(
+    "tamada voter",
+    "start/two-nodes-and-a-witness.md",
+    &["tamada voter /etc/tamada/witness.yml    # what tamada-witness.service runs"],
+);
+const ROUTER_HELP: Help = Help::new(
+    "tamada router",
+    "operate/router.md",
+    &[
+        "sudo tamada router --validate-config /etc/tamada/router.yml",
+        "tamada router /etc/tamada/router.yml    # what tamada-router.service runs",
+    ],
+);
+const FREE_SPACE_HELP: Help =
+    Help::new("tamada free-space", "troubleshoot/full-disk.md", &["sudo -u postgres tamada free-space"]).caution(
+        "with --give-up-slot, the slot's consumer loses the changes that it has\n\
+         not read. Without it, only WAL that is no longer needed is deleted.",
+    );
 
 const VALIDATE: &str = "validate-config";
 const SAMPLE: &str = "generate-sample-config";
@@ -128,7 +156,17 @@ fn ignore_extra_arguments(program: Program, arguments: &[OsString], error: Usage
     Ok(action)
 }
 
-/// The help texts are for the man pages and the completions; `--help` prints [`USAGE`].
+/// What `--help` prints. The agent's is also that of `tamada` itself, so it lists all commands.
+pub fn help(program: Program) -> String {
+    let name = match program {
+        Program::Agent => return format!("{USAGE}\n\n{}\n", AGENT_HELP.footer()),
+        Program::Voter => "tamada voter",
+        Program::Router => "tamada router",
+    };
+    grammar(program).bin_name(name).render_help().to_string()
+}
+
+/// The agent's help texts are only for the man pages and the completions.
 pub fn grammar(program: Program) -> Command {
     let flag = |name: &'static str, help: &'static str| Arg::new(name).long(name).help(help).action(ArgAction::SetTrue);
     let file = Arg::new(FILE).value_name("CONFIG").value_parser(value_parser!(OsString)).value_hint(ValueHint::AnyPath);
@@ -142,9 +180,11 @@ pub fn grammar(program: Program) -> Command {
         .arg(flag("help", "Print help").short('h').action(ArgAction::Help))
         .arg(file.help("The configuration file or directory; default: the PATRONI_* environment variables"));
     match program {
-        Program::Voter => common,
-        Program::Router => common.arg(validate),
-        Program::Agent => common.group(ArgGroup::new(MODE)).args([
+        Program::Voter => VOTER_HELP.add_to(common).about("Run a voter of the embedded store, without PostgreSQL"),
+        Program::Router => {
+            ROUTER_HELP.add_to(common).about("Route clients to the primary and the replicas").arg(validate)
+        }
+        Program::Agent => AGENT_HELP.add_to(common).group(ArgGroup::new(MODE)).args([
             validate.group(MODE),
             flag(SAMPLE, "Write a sample configuration to CONFIG or to standard output").group(MODE),
             flag(GENERATE, "Write a running server's configuration to CONFIG or to standard output").group(MODE),
@@ -158,7 +198,8 @@ pub fn grammar(program: Program) -> Command {
 pub fn free_space() -> Command {
     let file = Arg::new(FILE).value_name("CONFIG").value_parser(value_parser!(PathBuf));
     let slot = Arg::new(GIVE_UP_SLOT).long(GIVE_UP_SLOT).value_name("SLOT").action(ArgAction::Append);
-    Command::new("free-space")
+    FREE_SPACE_HELP
+        .add_to(Command::new("free-space"))
         .about("Remove WAL that is archived and no longer needed from this member's full disk")
         .args([
             file.help("The agent's configuration; default: /etc/tamada/tamada.yml, or else the environment"),

@@ -15,6 +15,7 @@ mod effective;
 mod environment;
 mod error;
 mod generate;
+pub mod help;
 mod keys;
 mod last_valid;
 mod layers;

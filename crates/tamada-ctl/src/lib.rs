@@ -32,7 +32,7 @@ mod watch;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-pub use cli::definition;
+pub use cli::{definition, parse};
 pub use commands::hba::migrate::{Migration, MigrationRefused};
 pub use commands::pooler::CAUTION as POOLER_CAUTION;
 pub use console::Console;

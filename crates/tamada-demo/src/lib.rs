@@ -18,14 +18,22 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Arg, ArgMatches, Command, value_parser};
+use tamada_config::help::{self, Help};
 
 use configuration::{Dcs, MEMBERS};
 use error::DemoError;
 
+const HELP: &[Help] = &[
+    Help::new("tamada demo", "start/demo.md", &["tamada demo"]),
+    Help::new("tamada demo kill-postgres", "start/demo.md", &["tamada demo kill-postgres"]),
+    Help::new("tamada demo lose-host", "start/demo.md", &["tamada demo lose-host"]),
+    Help::new("tamada demo start", "start/demo.md", &["tamada demo start a"]),
+];
+
 pub fn command() -> Command {
     let member = |help| Arg::new("MEMBER").value_parser(MEMBERS).help(help);
     let leader = || member("The member; by default the leader");
-    Command::new("demo")
+    let demo = Command::new("demo")
         .about("Run three members and a router on this machine, until Ctrl-C")
         .args_conflicts_with_subcommands(true)
         .disable_help_subcommand(true)
@@ -48,7 +56,8 @@ pub fn command() -> Command {
         .subcommand(
             Command::new("lose-host").about("Kill all processes of a member, as in a power failure").arg(leader()),
         )
-        .subcommand(Command::new("start").about("Start a lost member again").arg(member("The member").required(true)))
+        .subcommand(Command::new("start").about("Start a lost member again").arg(member("The member").required(true)));
+    help::add_all(HELP, "tamada demo", demo)
 }
 
 /// `arguments` are those after `demo`.

@@ -8,6 +8,7 @@ use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgGroup, ArgMatches, Command, value_parser};
 use ipnet::IpNet;
+use tamada_config::help::{self, Help};
 use tamada_model::RepositoryUrl;
 use tamada_vip::{AddressError, VirtualIp};
 
@@ -71,21 +72,54 @@ const START: &str = "start";
 const STRICT: &str = "strict";
 const SKIP_CHECKS: &str = "skip-network-checks";
 
-const EXAMPLE: &str = "\
-Example:
-  tamada init --name main db1=10.0.0.1 db2=10.0.0.2 --witness 10.0.0.3 --vip 10.0.0.10/24";
-
-const CLIENT_EXAMPLE: &str = "\
-Example:
-  tamada init client main app1=10.0.0.5
-  scp -r main/app1 10.0.0.5:
-  sudo tamada init install --start app1    # on app1";
+const HELP: &[Help] = &[
+    Help::new(
+        "tamada init",
+        "start/init.md",
+        &["tamada init --name main db1=10.0.0.1 db2=10.0.0.2 --witness 10.0.0.3 --vip 10.0.0.10/24"],
+    ),
+    Help::new("tamada init add", "start/init.md#Add a host", &["tamada init add main db3=10.0.0.4"]),
+    Help::new(
+        "tamada init client",
+        "operate/application-host.md",
+        &[
+            "tamada init client main app1=10.0.0.5",
+            "scp -r main/app1 10.0.0.5:",
+            "sudo tamada init install --start app1    # on app1",
+        ],
+    ),
+    Help::new("tamada init forget", "start/init.md#Add a host", &["tamada init forget main db2"]),
+    Help::new(
+        "tamada init install",
+        "start/init.md#Install a host's directory",
+        &["sudo tamada init install --start db1    # on db1"],
+    ),
+    Help::new(
+        "tamada init migrate",
+        "start/init.md#Migrate a cluster of 0.2.0",
+        &["sudo tamada init migrate --dry-run"],
+    ),
+    Help::new("tamada init renew", "start/init.md#Renew the certificates", &["tamada init renew main"]),
+    Help::new(
+        "tamada init replace",
+        "start/init.md#Replace a host",
+        &[
+            "tamada init replace main db2              # a new machine or disk",
+            "tamada init replace main db2=10.0.0.12    # a new address",
+        ],
+    ),
+    Help::new("tamada init show", "start/init.md#Add a host", &["tamada init show main"]),
+    Help::new(
+        "tamada init uninstall",
+        "operate/application-host.md#Take it out",
+        &["sudo tamada init uninstall    # on app1"],
+    ),
+];
 
 pub fn definition() -> Command {
     let clients = option(CLIENTS, "NETWORK", "A network of applications, for pg_hba.conf; default: the hosts' subnets");
-    Command::new("init")
+    let init = Command::new("init")
         .about("Generate the configuration, secrets and certificates of a new cluster, one directory per host")
-        .after_help(EXAMPLE)
         .arg_required_else_help(true)
         .args_conflicts_with_subcommands(true)
         .subcommand_negates_reqs(true)
@@ -132,7 +166,8 @@ pub fn definition() -> Command {
         .subcommands([install(), migrate()])
         .subcommands(changes())
         .subcommands([client(), uninstall(), forget()])
-        .subcommand(Command::new(SHOW).about("List the recorded hosts and virtual IPs").arg(cluster_directory()))
+        .subcommand(Command::new(SHOW).about("List the recorded hosts and virtual IPs").arg(cluster_directory()));
+    help::add_all(HELP, "tamada init", init)
 }
 
 fn script_arguments() -> [Arg; 2] {
@@ -201,7 +236,6 @@ fn restore_arguments() -> [Arg; 5] {
 fn client() -> Command {
     Command::new(CLIENT)
         .about("Generate the directories of application hosts, whose applications connect to localhost")
-        .after_help(CLIENT_EXAMPLE)
         .args([
             cluster_directory(),
             hosts_argument()

@@ -52,8 +52,8 @@ fn tamada() -> Command {
     let agent = || grammar(Program::Agent);
     agent().about("Keep a PostgreSQL cluster available").args_conflicts_with_subcommands(true).subcommands([
         agent().name("run").about("Run the agent that manages PostgreSQL on this host"),
-        grammar(Program::Voter).name("voter").about("Run a voter of the embedded store, without PostgreSQL"),
-        grammar(Program::Router).name("router").about("Route clients to the primary and the replicas"),
+        grammar(Program::Voter).name("voter"),
+        grammar(Program::Router).name("router"),
         vip(),
         tamada_init::definition(),
         tamada_config::command_line::free_space(),

@@ -76,7 +76,7 @@ fn start(program: Program, arguments: Vec<OsString>, name: &str) -> ExitCode {
         Ok(Action::GenerateSample { file }) => exit_code(sample(file.as_deref())),
         Ok(Action::Generate { file, dsn }) => exit_code(generate_config::run(dsn.as_deref(), file.as_deref())),
         Ok(Action::Help) => {
-            println!("{USAGE}");
+            print!("{}", command_line::help(program));
             ExitCode::SUCCESS
         }
         Ok(Action::Version) => print_version(name),

@@ -114,7 +114,8 @@ pub fn definition(prog: &str) -> Command {
     .concat();
     commands.sort_by(|a, b| a.get_name().cmp(b.get_name()));
     let overview = super::overview::template(&commands, prog);
-    let mut root = group_of("tamadactl", "Inspect and manage PostgreSQL clusters", commands)
+    let root = group_of("tamadactl", "Inspect and manage PostgreSQL clusters", commands);
+    let mut root = super::help::add_to(root, prog)
         .mut_subcommands(with_report)
         .help_template(overview)
         .bin_name(prog)

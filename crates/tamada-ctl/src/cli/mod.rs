@@ -2,6 +2,7 @@
 
 mod commands;
 mod drivers;
+mod help;
 mod overview;
 #[cfg(test)]
 mod reference;

@@ -21,7 +21,7 @@ pub fn template(commands: &[Command], prog: &str) -> String {
     format!(
         "{{about}}\n\n{{usage-heading}} {{usage}}\n\n{}\nOptions:\n{{options}}\n\n\
          `{prog} help COMMAND` describes a command.\n\
-         `tamada init` creates a cluster, and `tamada init add` adds a host to it.",
+         `tamada init` creates a cluster, and `tamada init add` adds a host to it.{{after-help}}",
         tasks.join("\n")
     )
 }

@@ -5,8 +5,16 @@
 use std::ffi::OsString;
 use std::fmt::Write;
 
+use tamada_config::help::Help;
+
 use super::keys::{self, Key, Kind};
 use super::source::{Origin, Setting};
+
+const HELP: Help = Help::new(
+    "tamada vip",
+    "operate/vip-manager.md",
+    &["sudo tamada vip --check --config /etc/default/vip-manager.yml"],
+);
 
 #[derive(PartialEq, Eq, Debug, thiserror::Error)]
 pub enum UsageError {
@@ -94,7 +102,11 @@ pub fn usage(program: &str) -> String {
     for key in keys::ALL {
         let _ = writeln!(text, "  --{:<25} {}", key.name, key.help);
     }
-    text + "\nA setting can also be a key in the file, or a variable such as VIP_TRIGGER_KEY.\n\
-            A password or token can come from a file, as with --raft-password-file.\n\
-            A flag overrides a variable, and a variable overrides the file."
+    text.push_str(
+        "\nA setting can also be a key in the file, or a variable such as VIP_TRIGGER_KEY.\n\
+         A password or token can come from a file, as with --raft-password-file.\n\
+         A flag overrides a variable, and a variable overrides the file.\n\n",
+    );
+    text.push_str(&HELP.footer().replace("tamada vip", program));
+    text
 }

@@ -1,5 +1,7 @@
 //! The agent's options, `--generate-config` and `tamadactl query`, on the real binary and real servers.
 
+mod help;
+
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::net::UnixDatagram;
