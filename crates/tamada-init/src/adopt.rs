@@ -27,6 +27,7 @@ use std::net::ToSocketAddrs as _;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
+use tamada_model::{MemberName, PgMajor, PostgresConfig, bin_dir};
 
 use crate::cluster::{Cluster, Host, Options, check_equals_signs};
 use crate::error::Error;
@@ -61,6 +62,22 @@ pub struct Adopted {
     major: u32,
     bin_dir: PathBuf,
     replaces_certificate: bool,
+}
+
+impl Adopted {
+    /// For a cluster whose record is lost. Any member stands for the adopted one, whose data directory is its own.
+    pub fn of_member(name: &MemberName, config: &PostgresConfig) -> Result<Self, Error> {
+        let path = config.data_dir.join("PG_VERSION");
+        let major =
+            crate::files::read(&path)?.trim().parse().map_err(|_| Error::Unexpected { path, expected: "a version" })?;
+        Ok(Self {
+            member: name.to_string(),
+            data_dir: config.data_dir.display().to_string(),
+            major,
+            bin_dir: bin_dir::fill(&config.bin_dir, PgMajor::of(major)),
+            replaces_certificate: false,
+        })
+    }
 }
 
 pub fn run(

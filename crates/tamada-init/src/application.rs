@@ -47,9 +47,8 @@ impl Application {
     /// Plans the host's directory in `base`.
     pub fn write(&self, cluster: &Cluster, record: &Record, base: &Path, batch: &mut Batch) -> Result<(), Error> {
         let directory = base.join(&self.name);
-        batch.private_directory(&directory);
         batch.file(directory.join(APPLICATION_FILE), format!("{:#}\n", serde_json::json!(self)), PUBLIC);
-        batch.file(directory.join(CA_CERTIFICATE), record.authority.certificate.clone(), PUBLIC);
+        record.write_trust(&directory, batch);
         batch.file(directory.join(ROUTER_FILE), self.router_configuration(cluster), PUBLIC);
         self.pooler_port.map_or(Ok(()), |port| pooler::write(self, port, cluster, record, &directory, batch))
     }

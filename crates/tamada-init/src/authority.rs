@@ -10,6 +10,7 @@ use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, SanType,
 };
+use tamada_net::tls::Certificate;
 
 use crate::application::Application;
 use crate::cluster::{Cluster, Host, Role};
@@ -79,6 +80,12 @@ impl Authority {
         let key = KeyPair::generate()?;
         Ok(Identity { certificate: params.signed_by(&key, &self.issuer)?.pem(), key: key.serialize_pem() })
     }
+}
+
+/// Each certificate of a file in PEM, with its text. A comment counts as part of the certificate below it.
+pub fn pem_blocks(text: &str) -> impl Iterator<Item = (&str, Certificate)> {
+    let blocks = text.split_inclusive("-----END CERTIFICATE-----");
+    blocks.filter_map(|block| Some((block, Certificate::all_in(&format!("{block}\n")).pop()?)))
 }
 
 /// Every address at which clients reach the host. The agent connects to its own PostgreSQL as `localhost`.

@@ -22,6 +22,7 @@ use crate::host::{self, HostArgument};
 use crate::install::InstallOptions;
 use crate::migrate::MigrateOptions;
 use crate::render::{CONFIG_DIR, DEFAULT_INTERFACE};
+use crate::renew::Step;
 use crate::sites::{self, Placement};
 
 pub const INSTALL: &str = "install";
@@ -30,6 +31,7 @@ pub const CLIENT: &str = "client";
 pub const ADD: &str = "add";
 pub const REPLACE: &str = "replace";
 pub const MIGRATE: &str = "migrate";
+pub const RECOVER: &str = "recover";
 pub const RENEW: &str = "renew";
 pub const SHOW: &str = "show";
 /// A command, and an option of others.
@@ -70,6 +72,9 @@ const USER: &str = "user";
 const DRY_RUN: &str = "dry-run";
 const START: &str = "start";
 const STRICT: &str = "strict";
+const TRUST: &str = "trust";
+const RETIRE: &str = "retire";
+const STOLEN: &str = "stolen";
 const SKIP_CHECKS: &str = "skip-network-checks";
 
 const HELP: &[Help] = &[
@@ -98,6 +103,11 @@ const HELP: &[Help] = &[
         "tamada init migrate",
         "start/init.md#Migrate a cluster of 0.2.0",
         &["sudo tamada init migrate --dry-run"],
+    ),
+    Help::new(
+        "tamada init recover",
+        "operate/secrets-directory.md#Rebuild a lost directory",
+        &["sudo tamada init recover main"],
     ),
     Help::new("tamada init renew", "start/init.md#Renew the certificates", &["tamada init renew main"]),
     Help::new(
@@ -143,15 +153,16 @@ pub fn definition() -> Command {
                 .value_parser(absolute_path),
             bin_dir_option(),
             interface_option().requires(VIP),
-            Arg::new(ASYNC)
-                .long(ASYNC)
-                .action(ArgAction::SetTrue)
-                .help("Do not let commits wait for a standby: they are faster, but a failover can lose the last ones"),
-            Arg::new(SYNC_STRICT)
-                .long(SYNC_STRICT)
-                .action(ArgAction::SetTrue)
-                .help("Never commit without a standby: commits wait while there is none, also for the first clone"),
-            Arg::new(FAST_FAILOVER).long(FAST_FAILOVER).action(ArgAction::SetTrue).help(
+            flag(
+                ASYNC,
+                "Do not let commits wait for a standby: they are faster, but a failover can lose the last ones",
+            ),
+            flag(
+                SYNC_STRICT,
+                "Never commit without a standby: commits wait while there is none, also for the first clone",
+            ),
+            flag(
+                FAST_FAILOVER,
                 "Replace a lost primary in about a second; a cut-off one can serve stale reads for a few seconds",
             ),
             option(BACKUP_REPO, "REPOSITORY", "Back up to this shared directory, or to s3://BUCKET/PATH?region=NAME")
@@ -172,10 +183,7 @@ pub fn definition() -> Command {
 
 fn script_arguments() -> [Arg; 2] {
     [
-        Arg::new(STRICT)
-            .long(STRICT)
-            .action(ArgAction::SetTrue)
-            .help("Succeed, and write nothing, if all is already as wanted"),
+        flag(STRICT, "Succeed, and write nothing, if all is already as wanted"),
         option("format", "FORMAT", "With json, print one object that says whether anything changed")
             .short('f')
             .value_parser(["pretty", "json"]),
@@ -206,11 +214,11 @@ pub fn forgotten(matches: &ArgMatches) -> Vec<String> {
 
 fn restore_arguments() -> [Arg; 5] {
     [
-        Arg::new(RESTORE)
-            .long(RESTORE)
-            .action(ArgAction::SetTrue)
-            .requires(BACKUP_REPO)
-            .help("Replace a lost cluster of this name with its data in --backup-repo; a kept NAME/ca is used again"),
+        flag(
+            RESTORE,
+            "Replace a lost cluster of this name with its data in --backup-repo; a kept NAME/ca is used again",
+        )
+        .requires(BACKUP_REPO),
         option(
             RESTORE_FROM,
             "REPOSITORY",
@@ -245,11 +253,8 @@ fn client() -> Command {
                 .required_unless_present(FORGET),
             option(POOLER_PORT, "PORT", "Add a PgBouncer on this port, usually 6432; a recorded host keeps its own")
                 .value_parser(pooler::port),
-            Arg::new(POOLER)
-                .long(POOLER)
-                .action(ArgAction::SetTrue)
-                .conflicts_with(POOLER_PORT)
-                .help("Add a PgBouncer in place of the router on port 5432; some drivers lose commits there"),
+            flag(POOLER, "Add a PgBouncer in place of the router on port 5432; some drivers lose commits there")
+                .conflicts_with(POOLER_PORT),
             forget_option(),
         ])
 }
@@ -267,7 +272,7 @@ fn uninstall() -> Command {
         .arg(option(TARGET, "DIR", "Where the files are").value_parser(absolute_path).default_value(CONFIG_DIR))
 }
 
-fn changes() -> [Command; 3] {
+fn changes() -> [Command; 4] {
     [
         Command::new(ADD).about("Generate the directories of further hosts").args([
             cluster_directory(),
@@ -286,39 +291,45 @@ fn changes() -> [Command; 3] {
                 .action(ArgAction::Append)
                 .required_unless_present(VIP),
             vip_option("A new virtual IP; give one for each that the cluster has"),
-            Arg::new(FIRST_START).long(FIRST_START).action(ArgAction::SetTrue).help(
+            flag(
+                FIRST_START,
                 "The cluster has never run: let these hosts create its database, as their first directories would",
             ),
             forget_option(),
         ]),
-        Command::new(RENEW)
-            .about("Generate a new key and certificate for every host")
-            .args([cluster_directory(), output_option("Where to write; default: ./NAME-renewed")]),
+        Command::new(RENEW).about("Generate a new key and certificate for every host").args([
+            cluster_directory(),
+            flag(TRUST, "After `recover`, before the certificates: only make the hosts trust the new CA too"),
+            flag(RETIRE, "After `recover` and the certificates: only make the hosts refuse the former CA")
+                .conflicts_with(TRUST),
+            output_option("Where to write; default: ./NAME-renewed, ./NAME-trusted or ./NAME-retired"),
+        ]),
+        Command::new(RECOVER)
+            .about("Rebuild the cluster's directory after its loss, with a new CA, as root on a running member")
+            .args([
+                directory_argument("Where to write"),
+                flag(STOLEN, "Also replace the store's password and the keys, and refuse the former CA at once"),
+                option(TARGET, "DIR", "Where the host's file is").value_parser(absolute_path).default_value(CONFIG_DIR),
+            ]),
     ]
 }
 
 fn install() -> Command {
     Command::new(INSTALL).about("Install a host's directory on that host, as root").args([
         directory_argument("This host's directory, as `tamada init` wrote it"),
-        Arg::new(START)
-            .long(START)
-            .action(ArgAction::SetTrue)
-            .conflicts_with_all([TARGET, USER])
-            .help("Also enable and start the service with systemd, or restart it if its addresses change"),
+        flag(START, "Also enable and start the service with systemd, or restart it if its addresses change")
+            .conflicts_with_all([TARGET, USER]),
         bin_dir_option(),
         interface_option(),
         option(TARGET, "DIR", "Where to install").value_parser(absolute_path).default_value(CONFIG_DIR),
         option(USER, "USER", "The user of the service; default: postgres, or tamada on a host without PostgreSQL"),
-        Arg::new(SKIP_CHECKS)
-            .long(SKIP_CHECKS)
-            .action(ArgAction::SetTrue)
-            .help("Do not check this host's address and ports, or that it can read the backups to restore"),
+        flag(SKIP_CHECKS, "Do not check this host's address and ports, or that it can read the backups to restore"),
     ])
 }
 
 fn migrate() -> Command {
     Command::new(MIGRATE).about("Update this host's settings, and protect its data from apt, as root").args([
-        Arg::new(DRY_RUN).long(DRY_RUN).action(ArgAction::SetTrue).help("Make all checks, and only print the changes"),
+        flag(DRY_RUN, "Make all checks, and only print the changes"),
         option(TARGET, "DIR", "Where the host's file is").value_parser(absolute_path).default_value(CONFIG_DIR),
     ])
 }
@@ -328,7 +339,6 @@ pub fn migrate_options(matches: &ArgMatches) -> MigrateOptions {
 }
 
 fn adopt_arguments() -> [Arg; 4] {
-    let flag = |name: &'static str, help: &'static str| Arg::new(name).long(name).action(ArgAction::SetTrue).help(help);
     [
         flag(ADOPT, "Build the cluster around the PostgreSQL server that runs here, on the first host")
             .conflicts_with(BIN_DIR),
@@ -354,6 +364,22 @@ pub fn is_port_given(matches: &ArgMatches) -> bool {
 
 fn option(name: &'static str, value: &'static str, help: &'static str) -> Arg {
     Arg::new(name).long(name).value_name(value).help(help)
+}
+
+fn flag(name: &'static str, help: &'static str) -> Arg {
+    Arg::new(name).long(name).action(ArgAction::SetTrue).help(help)
+}
+
+pub fn renewal(matches: &ArgMatches) -> Step {
+    match (matches.get_flag(TRUST), matches.get_flag(RETIRE)) {
+        (true, _) => Step::Trust,
+        (false, true) => Step::Retire,
+        (false, false) => Step::Certificates,
+    }
+}
+
+pub fn is_stolen(matches: &ArgMatches) -> bool {
+    matches.get_flag(STOLEN)
 }
 
 fn witness_option() -> Arg {
@@ -458,7 +484,7 @@ fn network(text: &str) -> Result<IpNet, &'static str> {
     net.map(|net| net.trunc()).map_err(|_| "expected an IP address or a network, such as 10.0.1.0/24")
 }
 
-fn virtual_ip(text: &str) -> Result<IpNet, AddressError> {
+pub fn virtual_ip(text: &str) -> Result<IpNet, AddressError> {
     let net = text.parse::<IpNet>().or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
     let net = net.map_err(|_| AddressError::Syntax(text.to_owned()))?;
     VirtualIp::new(net.addr(), net.prefix_len(), DEFAULT_INTERFACE).map(|_| net)

@@ -23,6 +23,8 @@ pub enum Error {
     #[error(transparent)]
     Host(#[from] HostError),
     #[error(transparent)]
+    Recover(#[from] crate::recover::RecoverError),
+    #[error(transparent)]
     Repository(#[from] RepositoryError),
     #[error(transparent)]
     Update(#[from] UpdateError),

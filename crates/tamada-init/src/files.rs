@@ -56,6 +56,11 @@ pub fn read(path: &Path) -> Result<String, Error> {
     read().map_err(Error::io("read", path))
 }
 
+/// Empty if the file does not exist.
+pub fn read_if_present(path: &Path) -> Result<String, Error> {
+    if path.try_exists().is_ok_and(|exists| !exists) { Ok(String::new()) } else { read(path) }
+}
+
 /// For a file of another user whose content is only examined. Invalid UTF-8 is replaced.
 pub fn read_regular(path: &Path) -> io::Result<String> {
     let mut bytes = Vec::new();

@@ -1,12 +1,10 @@
-//! The commands that write hosts' directories: `tamada init` and its `renew`. Each returns its
-//! report for the operator.
+//! `tamada init`: writes the hosts' directories of a new cluster, and returns the report for the operator.
 
 use std::path::{Path, PathBuf};
 
 use tamada_config::{Environment, LocalConfig, format_errors};
 
 use crate::adopt::Installation;
-use crate::authority::HOST_YEARS;
 use crate::backups::{Credentials, Restore};
 use crate::cluster::{Cluster, ClusterError, Host, Options, Role, check_equals_signs};
 use crate::error::Error;
@@ -115,31 +113,6 @@ fn dashboard_steps(cluster: &Cluster, directory: &Path) -> String {
     )
 }
 
-pub fn renew(directory: &Path, output: Option<PathBuf>, script: &mut Script) -> Result<String, Error> {
-    let record = Record::read(directory)?;
-    let cluster = record.cluster()?;
-    let output = output.unwrap_or_else(|| PathBuf::from(format!("{}-renewed", cluster.options.name)));
-    let mut batch = Batch::default();
-    batch.private_directory(&output);
-    for host in &cluster.hosts {
-        write_identity(&cluster, host, &record, &output.join(&host.name), &mut batch)?;
-    }
-    for application in record.applications.iter().filter(|application| application.has_pooler()) {
-        application.write(&cluster, &record, &output, &mut batch)?;
-    }
-    if script.finds_written(&batch, &record.authority.certificate) {
-        return Ok(up_to_date(&output));
-    }
-    batch.create("choose another directory with --output.")?;
-    script.has_changed = true;
-    Ok(format!(
-        "Wrote new keys and certificates, valid for {HOST_YEARS} years, to {}.\n\
-         Copy each host's directory to that host, and there:\n\n  \
-         sudo tamada init install --start DIR",
-        output.display()
-    ))
-}
-
 pub fn write_host(
     cluster: &Cluster,
     host: &Host,
@@ -150,13 +123,19 @@ pub fn write_host(
     let (directory, text) = (base.join(&host.name), render::configuration(cluster, host, &record.secrets));
     check(host, &text).map_err(|errors| ClusterError::Invalid { host: host.name.clone(), errors })?;
     write_identity(cluster, host, record, &directory, batch)?;
-    batch.file(directory.join(CA_CERTIFICATE), record.authority.certificate.clone(), PUBLIC);
+    record.write_trust(&directory, batch);
     Installation::write(cluster, host, &directory, batch);
     batch.file(directory.join(render::file_name(host)), text, PRIVATE);
     Ok(())
 }
 
-fn write_identity(cluster: &Cluster, host: &Host, record: &Record, to: &Path, batch: &mut Batch) -> Result<(), Error> {
+pub fn write_identity(
+    cluster: &Cluster,
+    host: &Host,
+    record: &Record,
+    to: &Path,
+    batch: &mut Batch,
+) -> Result<(), Error> {
     let identity = record.authority.issue(cluster, host)?;
     batch.private_directory(to);
     batch.file(to.join(KEY), identity.key, PRIVATE);

@@ -6,9 +6,11 @@ mod application;
 mod memory;
 mod mounts;
 mod network;
+mod new_secrets;
 mod programs;
 mod repository;
 mod service;
+mod trust;
 mod update;
 mod user;
 
@@ -28,6 +30,7 @@ use crate::render::{
     WITNESS_FILE, quoted,
 };
 use crate::script::Script;
+pub use addresses::vips;
 pub use application::{ApplicationError, uninstall};
 pub use network::is_own_address;
 pub use programs::with_placeholder;
@@ -120,6 +123,9 @@ pub fn run(options: &InstallOptions, script: &mut Script) -> Result<String, Erro
     let is_of_cluster_host = [MEMBER_FILE, WITNESS_FILE].iter().any(|file| options.source.join(file).exists());
     if is_of_cluster_host && application::found_in(Path::new(&options.config_dir))?.is_some() {
         return Err(ApplicationError::ApplicationHost.into());
+    }
+    if let Some(report) = trust::run(options, script)? {
+        return Ok(report);
     }
     if let Some(report) = update::run(options, script)? {
         return Ok(report);
@@ -310,6 +316,6 @@ pub fn setting<'a>(document: &'a Document, path: &str) -> Option<&'a str> {
     document.get(section)?.get(key).and_then(Value::as_str)
 }
 
-fn address(document: &Document, path: &str) -> Option<(String, u16)> {
+pub fn address(document: &Document, path: &str) -> Option<(String, u16)> {
     hosts_and_port(setting(document, path)?, None)
 }

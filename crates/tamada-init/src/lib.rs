@@ -24,7 +24,9 @@ mod install;
 mod migrate;
 mod packages;
 mod record;
+mod recover;
 mod render;
+mod renew;
 mod script;
 mod secrets_key;
 mod show;
@@ -84,7 +86,12 @@ fn run(matches: &ArgMatches, script: &mut Script) -> Result<String, Error> {
         Some((cli::FORGET, matches)) => change::forget(&cli::directory(matches), cli::forgotten(matches), script),
         Some((cli::SHOW, matches)) => show::run(&cli::directory(matches), script),
         Some((cli::MIGRATE, matches)) => migrate::run(&cli::migrate_options(matches), script),
-        Some((cli::RENEW, matches)) => generate::renew(&cli::directory(matches), cli::output(matches), script),
+        Some((cli::RENEW, matches)) => {
+            renew::run(&cli::directory(matches), cli::renewal(matches), cli::output(matches), script)
+        }
+        Some((cli::RECOVER, matches)) => {
+            recover::run(&cli::directory(matches), cli::config_dir(matches).as_ref(), cli::is_stolen(matches), script)
+        }
         None if let Some(adopt) = cli::adopt_options(matches) => {
             adopt::run(cli::options(matches), &adopt, cli::output(matches), script)
         }

@@ -10,7 +10,7 @@ use crate::authority::{Authority, Identity};
 use crate::cli;
 use crate::cluster::{Cluster, ClusterError, Host, Options, Role};
 use crate::error::Error;
-use crate::files::{Batch, PRIVATE, PUBLIC, read};
+use crate::files::{Batch, PRIVATE, PUBLIC, read, read_if_present};
 use crate::host::{self, HostArgument};
 use crate::render::CA_CERTIFICATE;
 use crate::secrets_key::{derived_key, derived_restapi_key};
@@ -18,6 +18,9 @@ use crate::system::random_text;
 
 pub const AUTHORITY_DIR: &str = "ca";
 const KEY: &str = "ca.key";
+/// After `tamada init recover`, the CA that the cluster is leaving. The file is renamed when the hosts stop trusting it.
+const FORMER: &str = "former.crt";
+pub const RETIRED: &str = "retired.crt";
 pub const DESCRIPTION: &str = "cluster.json";
 /// The key of [`DESCRIPTION`] with the present hosts, once `add` or `replace` has run.
 const HOSTS: &str = "hosts";
@@ -81,6 +84,9 @@ pub struct Record {
     pub options: Options,
     pub secrets: Secrets,
     pub authority: Authority,
+    /// The texts of [`FORMER`] and [`RETIRED`], or nothing.
+    pub former: String,
+    pub retired: String,
     pub applications: Vec<Application>,
     hosts: Option<Vec<Host>>,
     /// The hosts in each of the files [`ADDED`].
@@ -95,6 +101,8 @@ impl Record {
             options,
             secrets,
             authority,
+            former: String::new(),
+            retired: String::new(),
             applications: Vec::new(),
             hosts: None,
             additions: Vec::new(),
@@ -125,7 +133,18 @@ impl Record {
         let (certificate, key) = (read(&directory.join(CA_CERTIFICATE))?, read(&directory.join(KEY))?);
         let authority = Authority::open(&options.name, Identity { certificate, key });
         let authority = authority.map_err(|_| damaged(directory.join(KEY)))?;
-        let mut record = Self { directory, options, secrets, authority, applications, hosts, additions: Vec::new() };
+        let (former, retired) = (read_if_present(&directory.join(FORMER))?, read_if_present(&directory.join(RETIRED))?);
+        let mut record = Self {
+            directory,
+            options,
+            secrets,
+            authority,
+            former,
+            retired,
+            applications,
+            hosts,
+            additions: Vec::new(),
+        };
         while record.next_addition().exists() {
             let path = record.next_addition();
             let hosts = read(&path)?.lines().map(str::parse).collect::<Result<_, _>>();
@@ -172,10 +191,42 @@ impl Record {
 
     pub fn write(&self, batch: &mut Batch) {
         let description = describe(&self.options, &self.secrets);
+        self.write_authority(batch);
+        batch.file(self.directory.join(DESCRIPTION), format!("{description:#}\n"), PRIVATE);
+    }
+
+    pub fn write_authority(&self, batch: &mut Batch) {
         batch.private_directory(&self.directory);
         batch.file(self.directory.join(KEY), self.authority.key(), PRIVATE);
-        batch.file(self.directory.join(CA_CERTIFICATE), self.authority.certificate.clone(), PUBLIC);
-        batch.file(self.directory.join(DESCRIPTION), format!("{description:#}\n"), PRIVATE);
+        for (name, text) in
+            [(CA_CERTIFICATE, &self.authority.certificate), (FORMER, &self.former), (RETIRED, &self.retired)]
+        {
+            if !text.is_empty() {
+                batch.file(self.directory.join(name), text.clone(), PUBLIC);
+            }
+        }
+    }
+
+    pub fn has_changed_authority(&self) -> bool {
+        !self.former.is_empty() || !self.retired.is_empty()
+    }
+
+    /// Plans a host's `directory`, with the CAs that the host is to trust, and the one that it must not.
+    pub fn write_trust(&self, directory: &Path, batch: &mut Batch) {
+        batch.private_directory(directory);
+        batch.file(directory.join(CA_CERTIFICATE), self.authority.certificate.clone() + &self.former, PUBLIC);
+        if !self.retired.is_empty() {
+            batch.file(directory.join(RETIRED), self.retired.clone(), PUBLIC);
+        }
+    }
+
+    pub fn retire_former(&mut self) -> Result<(), Error> {
+        if !self.former.is_empty() {
+            let path = self.directory.join(FORMER);
+            std::fs::rename(&path, self.directory.join(RETIRED)).map_err(Error::io("rename", &path))?;
+            self.retired = std::mem::take(&mut self.former);
+        }
+        Ok(())
     }
 
     /// Plans a description in place of the former cluster's. It lists the hosts, so the files [`ADDED`] have no effect.

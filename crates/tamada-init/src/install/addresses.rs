@@ -65,7 +65,7 @@ fn with_host(line: &str, from: &str, to: &str) -> String {
     edited + &line[copied..]
 }
 
-fn vips(document: &Document) -> Vec<(IpAddr, &str)> {
+pub fn vips(document: &Document) -> Vec<(IpAddr, &str)> {
     let entries = document.get("vip").and_then(|vip| vip["addresses"].as_array());
     let texts = entries.into_iter().flatten().filter_map(|entry| entry["address"].as_str());
     texts.filter_map(|text| Some((text.split('/').next()?.parse().ok()?, text))).collect()

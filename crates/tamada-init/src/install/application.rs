@@ -15,6 +15,7 @@ use tamada_model::Document;
 
 use self::packaged_pgbouncer::Unconfigured;
 use super::service::{self, Service};
+use super::trust::Trust;
 use super::user::User;
 use super::{HostError, InstallOptions, UpdateError, address, network, setting};
 use crate::application::pooler::{CERTIFICATE, KEY, PASSWORDS, RULES, SETTINGS, registration, through_router};
@@ -200,7 +201,7 @@ impl Files {
                 [text, new] = [text, new].map(|text| pooler::complete(&text, version).replace(&generated, &actual));
                 pooler_settings = text.clone();
             }
-            kept.extend((text != new).then_some(name));
+            kept.extend((text != new && name != CA_CERTIFICATE).then_some(name));
             batch.file(
                 target.join(name),
                 text,
@@ -233,7 +234,7 @@ fn obstacle_to_update(
         return Ok(Some(ApplicationError::OtherPooler(installed.name.clone())));
     }
     let authority = Path::new(&options.config_dir).join(CA_CERTIFICATE);
-    let is_other = authority.exists() && !read(&authority)?.contains(generated_text(CA_CERTIFICATE, options)?.trim());
+    let is_other = authority.exists() && !Trust::plan(options)?.is_related;
     Ok(is_other.then_some(ApplicationError::OtherCluster(authority)))
 }
 
@@ -273,7 +274,8 @@ fn text_to_install(name: &str, options: &InstallOptions, is_update: bool) -> Res
     }
     let old = read(&target)?;
     match name {
-        CA_CERTIFICATE | SETTINGS | RULES => Ok(old),
+        CA_CERTIFICATE => Ok(Trust::plan(options)?.text),
+        SETTINGS | RULES => Ok(old),
         ROUTER_FILE => {
             let members = |local: LocalConfig| local.document().get("router")?.get("members").cloned();
             let (installed, generated) = (members(parse(&old, &target)?), members(parse(&new, &source)?));

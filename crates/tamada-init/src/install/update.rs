@@ -10,8 +10,9 @@ use tamada_net::tls::Certificate;
 
 use super::addresses::{self, own_host};
 use super::service::{HostKind, Service};
+use super::trust::Trust;
 use super::user::User;
-use super::{HostError, InstallOptions, network, plan_state_directories, setting};
+use super::{HostError, InstallOptions, network, new_secrets, plan_state_directories, setting};
 use crate::error::Error;
 use crate::files::{Batch, PRIVATE, PUBLIC, read};
 use crate::generate::load;
@@ -42,6 +43,21 @@ pub enum UpdateError {
         "cannot change {0} in the installed file\nHint: write that section with one key on each line, and try again."
     )]
     Layout(&'static str),
+    #[error(
+        "{} is from the CA that this directory retires\n\
+         Hint: first install new certificates on every host, from `tamada init renew` without --retire.",
+        .0.display()
+    )]
+    FromRetiredAuthority(PathBuf),
+    #[error(
+        "the host does not trust the new CA yet\nHint: first install the directories from `tamada init renew --trust` on every host."
+    )]
+    NotTrustedYet,
+    #[error(
+        "{key} comes from a drop-in or a file of its own\nHint: give it the value in {} there, and repeat the command.",
+        source_file.display()
+    )]
+    SecretElsewhere { key: &'static str, source_file: PathBuf },
 }
 
 /// `None` if the directory is for a first installation.
@@ -62,7 +78,8 @@ pub fn run(options: &InstallOptions, script: &mut Script) -> Result<Option<Strin
     if generated.as_ref().is_some_and(|(new, _)| setting(new.document(), "raft.join").is_none()) {
         return Ok(None);
     }
-    let (old_certificate, new_certificate) = check_identity(options)?;
+    let trust = Trust::plan(options)?;
+    let (old_certificate, new_certificate) = check_identity(options, &trust)?;
     let (installed, old_text) = parse(target.join(file))?;
     let (mut batch, mut notes) = (Batch::default(), String::new());
     if let Some((new, _)) = &generated {
@@ -90,11 +107,20 @@ pub fn run(options: &InstallOptions, script: &mut Script) -> Result<Option<Strin
         }
     } else if let Some(host) = own_host(installed.document()).filter(|host| !new_certificate.covers(host)) {
         return Err(UpdateError::NotCovered(host).into());
+    } else if trust.retires {
+        let text = new_secrets::edited(&old_text, &target.join(file), source)?;
+        if text != old_text {
+            new_secrets::reseal_copy(&target.join(file), &text)?;
+            batch.file(target.join(RESTART_PENDING), String::new(), PUBLIC);
+            batch.file(target.join(file), text, PRIVATE);
+        }
     }
     read(&target.join(KEY))?;
     for name in [KEY, CERTIFICATE] {
         batch.file(target.join(name), read(&source.join(name))?, PRIVATE);
     }
+    // Last, so that a repeated command still finds the CA to retire.
+    batch.file(target.join(CA_CERTIFICATE), trust.text, PUBLIC);
     if options.starts {
         service.check_available()?;
     }
@@ -139,13 +165,19 @@ fn apply(options: &InstallOptions, service: Service, script: &mut Script) -> Res
 }
 
 /// Returns the installed certificate and the new one.
-fn check_identity(options: &InstallOptions) -> Result<(Certificate, Certificate), Error> {
+fn check_identity(options: &InstallOptions, trust: &Trust) -> Result<(Certificate, Certificate), Error> {
     let (path, target) = (options.source.join(CERTIFICATE), Path::new(&options.config_dir));
     let (old, new) = (certificates(&target.join(CERTIFICATE))?.remove(0), certificates(&path)?.remove(0));
     let config_dir = options.config_dir.clone();
-    if !certificates(&target.join(CA_CERTIFICATE))?.iter().any(|authority| new.is_signed_by(authority)) {
+    if !trust.admits(&new) {
         let cause = "is not from the CA that is installed here".to_owned();
         return Err(UpdateError::OtherHost { path, cause, config_dir }.into());
+    }
+    // If this host lacks the CA, the others probably do too, and would refuse the certificate.
+    if !trust.retires
+        && !certificates(&target.join(CA_CERTIFICATE))?.iter().any(|authority| new.is_signed_by(authority))
+    {
+        return Err(UpdateError::NotTrustedYet.into());
     }
     if old.common_name() != new.common_name() {
         let cause = format!("is for another host, {}; this is {}", new.common_name(), old.common_name());

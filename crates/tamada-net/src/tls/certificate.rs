@@ -5,6 +5,7 @@ use openssl::x509::X509;
 
 use super::host_name;
 
+#[derive(PartialEq)]
 pub struct Certificate(X509);
 
 impl Certificate {
