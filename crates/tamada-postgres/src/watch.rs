@@ -185,9 +185,13 @@ fn describe(processes: &[Activity]) -> Option<String> {
     let is_root = |process: &&Activity| !processes.iter().any(|parent| parent.pid == process.parent);
     let roots: Vec<&Activity> = processes.iter().filter(is_root).collect();
     // A process that hangs in the kernel or is suspended is more likely the cause than one that waits for it.
-    let first = *roots.iter().find(|root| root.is_suspended()).or(roots.first())?;
+    let mut first = *roots.iter().find(|root| root.is_suspended()).or(roots.first())?;
     let mut innermost = first;
     while let Some(child) = processes.iter().find(|child| child.parent == innermost.pid) {
+        // A postmaster does not "run" its own processes, and only waits for them.
+        if first.purpose().is_none() && child.purpose().is_some() && !first.is_suspended() {
+            first = child;
+        }
         innermost = child;
     }
     let program = if innermost.pid == first.pid { String::new() } else { format!(", which runs {innermost}") };

@@ -24,7 +24,7 @@ use serde_json::{Value, json};
 use tamada_api::server::EventsRequest;
 use tamada_model::{Cluster, MemberName};
 use tamada_net::clock;
-use tamada_wire::events::{Channel, Event, EventList, EventsDocument, Kind, TestResult, word};
+use tamada_wire::events::{Channel, Event, EventList, EventsDocument, Kind, TestResult, one_line, word};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
@@ -125,7 +125,10 @@ impl Shared {
 
     fn record(&self, events: Vec<Event>) {
         if !events.is_empty() {
-            events.iter().for_each(|event| tracing::info!("recorded the event {}", event.id));
+            for event in &events {
+                tracing::info!("recorded the event {}", event.id);
+                tracing::info!("event: {}", one_line(&event.text));
+            }
             let list = self.list.borrow().clone();
             self.merge(&Vec::from_iter(events.into_iter().map(|event| detect::quiet::apply(&list, event))));
         }

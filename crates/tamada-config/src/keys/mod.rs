@@ -56,7 +56,7 @@ impl fmt::Display for Problem {
             Problem::Other(text) => return f.write_str(text),
             Problem::UnknownKey(hint) => hint,
         };
-        f.write_str("unknown key, ignored")?;
+        f.write_str("unknown key")?;
         match hint {
             None => Ok(()),
             Some(Hint::Nearest(path)) => write!(f, "; did you mean {path}?"),

@@ -77,7 +77,7 @@ pub(super) const ROWS: &[Row] = table![
     dynamic("switchback_after", TIMEOUT).default("0"),
     /// For each site, the names or hosts of the DCS voters in it that are not on a member's host. Used by `doctor`.
     dynamic("voter_sites", Kind::Map).default("{}"),
-    /// In a synchronous mode, replace a primary whose host is silent within a second, without waiting for `ttl`. Needs
+    /// In a synchronous mode, replace a primary whose host is silent in about a second, without waiting for `ttl`. Needs
     /// the embedded store or etcd v3.
     dynamic("fast_failover", Kind::Bool).default("false"),
     /// Keep the primary running while the DCS is unreachable, if all members acknowledge it. With `quorum` and quorum

@@ -179,7 +179,7 @@ fn the_pod_variables_that_spilo_copies_into_the_section_are_skipped() {
          service_port_https: '443', port_443_tcp_addr: 10.96.0.1, bypass_api_service: 'true', use_endpoints: true, \
          pod_ip: 10.0.0.1, ports: [{port: '5433', name: postgresql}], retriable_http_codes: '401, 403', rol_label: x}",
     ));
-    assert_eq!(warnings(&checked), ["kubernetes.rol_label: unknown key, ignored; did you mean kubernetes.role_label?"]);
+    assert_eq!(warnings(&checked), ["kubernetes.rol_label: unknown key; did you mean kubernetes.role_label?"]);
     let kubernetes = kubernetes(&checked.dcs);
     assert_eq!((kubernetes.labels["version"].as_str(), kubernetes.ports[0].port), ("17", 5433));
     assert_eq!((kubernetes.bypass_api_service, &kubernetes.retriable_http_codes[..]), (true, &[401, 403][..]));

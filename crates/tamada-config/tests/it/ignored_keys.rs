@@ -11,14 +11,8 @@ fn assert_one(warnings: &[String], expected: &str) {
 #[test]
 fn local_keys_without_effect_are_named() {
     let table = [
-        (
-            "ctl: {authentification: {}}",
-            "yml:11: ctl.authentification: unknown key, ignored; did you mean ctl.authentication?",
-        ),
-        (
-            "bootstrap: {dcs: {synchronus_mode: true}}",
-            "bootstrap.dcs.synchronus_mode: unknown key, ignored; did you mean",
-        ),
+        ("ctl: {authentification: {}}", "yml:11: ctl.authentification: unknown key; did you mean ctl.authentication?"),
+        ("bootstrap: {dcs: {synchronus_mode: true}}", "bootstrap.dcs.synchronus_mode: unknown key; did you mean"),
         ("bootstrap: {dcs: {tags: {}}}", "bootstrap.dcs.tags: is ignored here"),
         ("bootstrap: {ttl: 5}", "did you mean bootstrap.dcs.ttl?"),
         ("bootstrap: {method: restore}", "bootstrap.restore.command is not set"),
@@ -28,7 +22,7 @@ fn local_keys_without_effect_are_named() {
         ),
         ("tags: {nofailover: 'false'}", "tags.nofailover: is not a boolean and counts as true"),
         ("wachdog: {mode: required}", "did you mean watchdog?"),
-        ("pg_hba: [x]", "pg_hba: unknown key, ignored; did you mean"),
+        ("pg_hba: [x]", "pg_hba: unknown key; did you mean"),
         ("  callbacks: {on_role_chnage: x}", "did you mean postgresql.callbacks.on_role_change?"),
         ("  parameter: {work_mem: 1MB}", "did you mean postgresql.parameters?"),
         ("  parameters: {max_connections: 500}", "postgresql.parameters.max_connections: is ignored here"),
@@ -46,14 +40,11 @@ fn local_keys_without_effect_are_named() {
 #[test]
 fn dynamic_keys_without_effect_are_named() {
     let table = [
-        (
-            "{failsave_mode: true}",
-            "dynamic configuration: failsave_mode: unknown key, ignored; did you mean failsafe_mode?",
-        ),
+        ("{failsave_mode: true}", "dynamic configuration: failsave_mode: unknown key; did you mean failsafe_mode?"),
         ("{work_mem: 8MB}", "belongs under postgresql.parameters (edit-config -p)"),
         ("{use_pg_rewind: true}", "did you mean postgresql.use_pg_rewind?"),
         ("{postgresql: {listen: 'h:1'}}", "postgresql.listen: is ignored here"),
-        ("{slots: {a: {database: d, plugn: p}}}", "slots.a.plugn: unknown key, ignored; did you mean plugin?"),
+        ("{slots: {a: {database: d, plugn: p}}}", "slots.a.plugn: unknown key; did you mean plugin?"),
         (
             "{manage_synchronized_standby_slots: true, postgresql: {parameters: {wal_level: logical}}}",
             "has no effect while synchronous_mode is off",
@@ -76,7 +67,7 @@ fn dynamic_keys_without_effect_are_named() {
 fn variables_without_effect_are_named() {
     let table = [
         ("PATRONI_RESTAPI_PASWORD", "unknown variable, ignored; did you mean PATRONI_RESTAPI_PASSWORD?"),
-        ("PATRONI_ETDC3_CACERT", "PATRONI_ETDC3_CACERT: etdc3: unknown key, ignored; did you mean etcd3?"),
+        ("PATRONI_ETDC3_CACERT", "PATRONI_ETDC3_CACERT: etdc3: unknown key; did you mean etcd3?"),
         ("PATRONI_ETCD3_PASSWORD", "PATRONI_ETCD3_PASSWORD is ignored unless"),
         ("PATRONI_CONFIGURATION", "PATRONI_CONFIGURATION is ignored because a configuration file is given"),
     ];

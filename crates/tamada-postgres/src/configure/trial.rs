@@ -97,7 +97,7 @@ impl Postgres {
 
     /// Removes what a start would leave out, and returns why.
     async fn refusals(&self, parameters: &mut Parameters) -> BTreeSet<String> {
-        let validator = Validator::default();
+        let validator = Validator::for_trial();
         let mut found = BTreeSet::from_iter(validator.remove_invalid(self.tools(), parameters).await.into_values());
         found.extend(validator.into_warnings());
         for (name, library) in self.missing_libraries(parameters).await {

@@ -43,18 +43,28 @@ pub(crate) struct Validator {
     checked: Mutex<BTreeMap<Assignment, Result<(), String>>>,
     warned: Mutex<BTreeSet<String>>,
     pub libdir: OnceCell<Option<String>>,
+    /// The values are only proposed, so nothing is removed from a configuration.
+    is_trial: bool,
 }
 
 impl Validator {
+    pub fn for_trial() -> Self {
+        Self { is_trial: true, ..Self::default() }
+    }
+
     /// Leaves in `parameters` what PostgreSQL will accept, and returns the reason for each removal. A value stays if the
     /// programs cannot be run.
     pub async fn remove_invalid(&self, tools: &Tools, parameters: &mut Parameters) -> PendingConfiguration {
         let described = self.described.get_or_try_init(|| describe(tools)).await.ok();
         let description = |name: &str| described?.get(&name.to_ascii_lowercase());
+        let message = |name: &str, value: &str, cause: &str| match self.is_trial {
+            true => format!("PostgreSQL refuses {name}: {cause}"),
+            false => rejection_message(description(name), name, value, cause),
+        };
         let mut refused = PendingConfiguration::new();
         parameters.retain(|name, value| {
             let Some(cause) = syntax_error(name, value) else { return true };
-            refused.insert(name.clone(), rejection_message(description(name), name, value, cause));
+            refused.insert(name.clone(), message(name, value, cause));
             false
         });
         let clamp = |(name, value): (&String, &mut String)| clamp(description(name)?, name, value);
@@ -63,7 +73,7 @@ impl Validator {
         let checked = self.checked();
         parameters.retain(|name, value| {
             let Some(Err(cause)) = checked.get(&(name.clone(), value.clone())) else { return true };
-            refused.insert(name.clone(), rejection_message(description(name), name, value, cause));
+            refused.insert(name.clone(), message(name, value, cause));
             false
         });
         refused

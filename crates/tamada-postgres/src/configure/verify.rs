@@ -152,7 +152,7 @@ impl Postgres {
 }
 
 async fn access_error(client: &mut Client, file: AccessFile) -> Result<Option<String>, PgError> {
-    let entry = |line: usize| line.saturating_sub(files::HEADER.lines().count());
+    let entry = |line: usize| line.saturating_sub(files::ACCESS_HEADER.lines().count());
     Ok(first_invalid_line(client, file)
         .await?
         .map(|(line, error)| format!("entry {} is invalid: {error}", entry(line))))

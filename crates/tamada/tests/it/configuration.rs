@@ -135,7 +135,7 @@ fn validate_config_gives_the_verdict_of_a_start() {
 
     fs::write(cluster.config(0), text.replace("password: x", "password: 123") + "log: {level: info, levle: 1}\n")
         .unwrap();
-    let warning = "log.levle: unknown key, ignored; did you mean log.level?";
+    let warning = "log.levle: unknown key; did you mean log.level?";
     let (code, messages) = validate(&cluster);
     assert!(code == Some(0) && messages.contains(warning), "{messages}");
     assert!(!cluster.data_dir(0).exists());

@@ -379,12 +379,7 @@ impl Handover {
         };
         let loss = match entry.and_then(|entry| entry.loss.as_ref()) {
             Some(loss) => set_loss(&mut change, loss),
-            None if has_all && (report.is_standby_cluster || self.has_all_wal(entry)) => {
-                "lost no acknowledged commit".to_owned()
-            }
-            None if has_all => {
-                "lost no acknowledged commit (one that wrote, and returned without a warning)".to_owned()
-            }
+            None if has_all => "lost no acknowledged commit".to_owned(),
             None => format!("may have lost the last commits on {from}"),
         };
         let took = time.as_deref().unwrap_or("an unknown time");

@@ -223,7 +223,6 @@ fn no_loss_is_claimed_only_with_proof() {
         b.sees(1, cluster("", "a:stopped b", &keys));
         b.sees(1, promoted("a b", "r"));
         assert_eq!(b.last_text().contains("lost no acknowledged commit"), is_proven, "{keys:?}");
-        assert_eq!(b.last_text().ends_with("without a warning)"), is_proven && keys[1].0 == "sync", "{keys:?}");
     }
     let mut restarted = Watcher { detector: Detector::new(Some("a".into()), false), ..Watcher::new() };
     restarted.sees(1, promoted("b", "r"));
