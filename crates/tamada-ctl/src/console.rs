@@ -17,6 +17,9 @@ use crate::failure::Failure;
 use crate::password::HiddenInput;
 use crate::report::Report;
 
+/// For a terminal that does not report its size, such as a serial line.
+const DEFAULT_WIDTH: usize = 80;
+
 pub struct Console {
     out: Box<dyn Write>,
     err: Box<dyn Write>,
@@ -77,6 +80,12 @@ impl Console {
 
     pub fn is_terminal(&self) -> bool {
         self.terminal && !self.report.is_json
+    }
+
+    /// The columns of the terminal. `None` for a script, which gets the released layout.
+    pub fn width(&self) -> Option<usize> {
+        let columns = || rustix::termios::tcgetwinsize(io::stdout()).map_or(0, |size| size.ws_col);
+        self.is_terminal().then(columns).map(|columns| if columns == 0 { DEFAULT_WIDTH } else { columns.into() })
     }
 
     pub fn is_broken(&self) -> bool {

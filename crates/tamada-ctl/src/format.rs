@@ -73,7 +73,10 @@ const LAGS: &[&str] = &["Receive Lag", "Replay Lag"];
 
 impl Sheet {
     pub fn print(&self, console: &mut Console, format: Format) {
-        console.print_table(self.text(format));
+        match console.width().filter(|_| format.is_table()) {
+            Some(width) => console.print_table(self.table().render_within(width)),
+            None => console.print_table(self.text(format)),
+        }
     }
 
     pub fn text(&self, format: Format) -> String {

@@ -28,6 +28,7 @@ mod store;
 mod table;
 mod topology;
 mod watch;
+mod wrap;
 
 use std::ffi::OsString;
 use std::process::ExitCode;

@@ -16,19 +16,19 @@ pub fn failure(nodes: &NodeStatuses) -> Failure {
 }
 
 /// The members as the majority sees them. Without a majority, each node's own view.
-pub fn sheet(nodes: &NodeStatuses, format: Format) -> Sheet {
+pub fn sheet(nodes: &NodeStatuses, format: Format, leader_title: &str) -> Sheet {
     match nodes.of_majority() {
-        Some(status) => members(nodes, status, format),
+        Some(status) => members(nodes, status, format, leader_title),
         None => self_reports(nodes, format),
     }
 }
 
-fn members(nodes: &NodeStatuses, status: &StoreStatus, format: Format) -> Sheet {
+fn members(nodes: &NodeStatuses, status: &StoreStatus, format: Format, leader_title: &str) -> Sheet {
     let invited = status.invited.iter().map(|address| invited(status, address));
     let mut rows: BTreeMap<&String, Vec<Value>> = status
         .members
         .iter()
-        .map(|member| (&member.address, member_row(nodes, status, member, format)))
+        .map(|member| (&member.address, member_row(nodes, status, member, format, leader_title)))
         .chain(invited)
         .collect();
     let mut columns = vec!["Address", "Role", "Heard", "Behind", "Size"];
@@ -49,10 +49,16 @@ fn members(nodes: &NodeStatuses, status: &StoreStatus, format: Format) -> Sheet 
     Sheet { title, columns, rows: rows.into_values().collect(), empty: EmptyCells::Omitted }
 }
 
-fn member_row(nodes: &NodeStatuses, status: &StoreStatus, member: &MemberStatus, format: Format) -> Vec<Value> {
+fn member_row(
+    nodes: &NodeStatuses,
+    status: &StoreStatus,
+    member: &MemberStatus,
+    format: Format,
+    leader_title: &str,
+) -> Vec<Value> {
     let is_leader = status.leader.as_ref() == Some(&member.address);
     let role = match (is_leader, member.voter) {
-        (true, _) => "Leader",
+        (true, _) => leader_title,
         (false, true) => "Voter",
         (false, false) => "Copy",
     };
@@ -89,11 +95,11 @@ fn self_reports(nodes: &NodeStatuses, format: Format) -> Sheet {
 }
 
 /// The lines below the table.
-pub fn footer(nodes: &NodeStatuses) -> Vec<String> {
+pub fn footer(nodes: &NodeStatuses, leader_title: &str) -> Vec<String> {
     let mut lines = Vec::new();
     if let Some(status) = nodes.of_majority() {
         let leader = status.leader.as_deref().unwrap_or("nobody");
-        lines.push(format!(" Leader: {leader}, term {}, revision {}", status.term, status.revision));
+        lines.push(format!(" {leader_title}: {leader}, term {}, revision {}", status.term, status.revision));
     }
     lines.extend(nodes.warnings().into_iter().map(|warning| format!(" Warning: {warning}")));
     lines
@@ -174,8 +180,8 @@ mod tests {
     }
 
     fn shown(nodes: &NodeStatuses) -> String {
-        let mut lines = vec![sheet(nodes, Format::Pretty).text(Format::Pretty)];
-        lines.extend(footer(nodes));
+        let mut lines = vec![sheet(nodes, Format::Pretty, "Leader").text(Format::Pretty)];
+        lines.extend(footer(nodes, "Leader"));
         lines.join("\n")
     }
 
@@ -241,7 +247,7 @@ mod tests {
     #[test]
     fn json_has_plain_numbers() {
         let nodes = nodes(vec![node_status("c:1", Some("c:1"), 4, true)], &[]);
-        let first = sheet(&nodes, Format::Json).text(Format::Json);
+        let first = sheet(&nodes, Format::Json, "Leader").text(Format::Json);
         let expected = "[{\"Address\": \"a:1\", \"Role\": \"Voter\", \"Heard\": 1.2, \"Behind\": 0, \
                         \"Store\": \"0000000000c0ffee\", \"Term\": 4, \"Revision\": 42}, ";
         assert!(first.starts_with(expected), "{first}");

@@ -10,6 +10,11 @@
 
 use unicode_width::UnicodeWidthStr;
 
+use crate::wrap;
+
+/// Between the columns of a table without borders.
+const GAP: &str = "  ";
+
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Align {
     Left,
@@ -35,17 +40,53 @@ impl Table {
         let border = border(&widths);
         let head: Vec<String> = self.columns.iter().map(|column| column.title.clone()).collect();
         let mut lines = vec![self.title.as_ref().map_or(border.clone(), |title| with_title(&border, title))];
-        lines.extend(self.row_lines(&head, &widths));
+        let framed = |row: &[String]| self.row_lines(row, &widths, " | ").into_iter().map(|line| format!("| {line} |"));
+        lines.extend(framed(&head));
         lines.push(border.clone());
         let ruled = self.rows.iter().flatten().any(|cell| cell.contains('\n'));
         for (i, row) in self.rows.iter().enumerate() {
-            lines.extend(self.row_lines(row, &widths));
+            lines.extend(framed(row));
             if ruled && i + 1 < self.rows.len() {
                 lines.push(border.clone());
             }
         }
         lines.push(border);
         lines.join("\n")
+    }
+
+    /// A table that is too wide loses its borders, and then its titles and its widest cells wrap.
+    pub fn render_within(&self, limit: usize) -> String {
+        let widths = self.widths();
+        if border(&widths).len() <= limit {
+            return self.render();
+        }
+        let widths = self.narrowed(widths, limit.saturating_sub(GAP.len() * (self.columns.len() - 1)));
+        let head: Vec<String> = self.columns.iter().map(|column| column.title.clone()).collect();
+        let rule: Vec<String> = widths.iter().map(|width| "-".repeat(*width)).collect();
+        let mut lines = Vec::from_iter(self.title.iter().map(|title| title.trim().to_owned()));
+        for row in [&head, &rule].into_iter().chain(&self.rows) {
+            let wrapped = row.iter().zip(&widths).map(|(cell, width)| wrap::lines(cell, *width).join("\n"));
+            let row = self.row_lines(&Vec::from_iter(wrapped), &widths, GAP);
+            lines.extend(row.iter().map(|line| line.trim_end().to_owned()));
+        }
+        lines.join("\n")
+    }
+
+    /// No column gets narrower than its longest word, so the sum may still exceed `room`.
+    fn narrowed(&self, mut widths: Vec<usize>, room: usize) -> Vec<usize> {
+        let widest = |i: usize, separators: &[char]| {
+            let cells = self.rows.iter().filter_map(|row| row.get(i)).flat_map(|cell| cell.split(separators));
+            cells.chain(self.columns[i].title.split(' ')).map(UnicodeWidthStr::width).max().unwrap_or(0)
+        };
+        for separators in [&['\n'][..], &['\n', ' ']] {
+            let least: Vec<_> = (0..widths.len()).map(|i| widest(i, separators)).collect();
+            while widths.iter().sum::<usize>() > room
+                && let Some(i) = (0..widths.len()).filter(|i| widths[*i] > least[*i]).max_by_key(|i| widths[*i])
+            {
+                widths[i] -= 1;
+            }
+        }
+        widths
     }
 
     fn widths(&self) -> Vec<usize> {
@@ -58,7 +99,7 @@ impl Table {
     }
 
     /// As many lines as the tallest cell has.
-    fn row_lines(&self, row: &[String], widths: &[usize]) -> Vec<String> {
+    fn row_lines(&self, row: &[String], widths: &[usize], separator: &str) -> Vec<String> {
         let cells: Vec<Vec<&str>> = row.iter().map(|cell| cell.lines().collect()).collect();
         let height = cells.iter().map(Vec::len).max().unwrap_or(0).max(1);
         let line = |number: usize| {
@@ -66,7 +107,7 @@ impl Table {
                 let text = cells.get(i).and_then(|lines| lines.get(number)).copied().unwrap_or("");
                 pad(text, widths[i], column.align)
             });
-            format!("| {} |", parts.collect::<Vec<_>>().join(" | "))
+            parts.collect::<Vec<_>>().join(separator)
         };
         (0..height).map(line).collect()
     }
@@ -134,5 +175,16 @@ mod tests {
             &rows,
             &[rule, "| Name | TL |", rule, "| a    |  1 |", "| b    |    |", rule, "| c    |  2 |", rule],
         );
+    }
+
+    #[test]
+    fn a_wide_table_wraps_within_the_terminal() {
+        let columns = ["Receive LSN", "Text"].map(|title| Column { title: title.to_owned(), align: Align::Left });
+        let rows = vec![vec!["0/1".to_owned(), "db1 is lost for good".to_owned()]];
+        let table = Table { title: Some(" main ".to_owned()), columns: columns.into(), rows };
+        assert_eq!(table.render_within(38), table.render());
+        let expected =
+            ["main", "Receive  Text", "LSN", "-------  -----------", "0/1      db1 is lost", "         for good"];
+        assert_eq!(table.render_within(20), expected.join("\n"));
     }
 }

@@ -333,6 +333,7 @@ mod tests {
                 status,
                 code: Some(Code::DiskSpaceLow),
                 members,
+                host: None,
                 object,
                 message,
                 hint,

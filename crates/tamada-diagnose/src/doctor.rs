@@ -2,6 +2,7 @@
 //!
 //! `observe` does all I/O. The rules in `checks` are pure functions of what it found.
 
+mod causes;
 mod checks;
 mod finding;
 mod observe;
@@ -11,6 +12,7 @@ mod slow;
 
 use std::time::Duration;
 
+pub use causes::{Entry, entries};
 pub use checks::{
     BYPASS_HINT, Bypassed, CERTIFICATE_CRITICAL, CERTIFICATE_WARNING, Limits, MAX_ARCHIVE_DELAY, overdue_archiving,
     run as check,

@@ -1,7 +1,7 @@
 //! `why`: what each member is doing, since when, the cause, and what would help.
 
 pub mod infer;
-mod lost_voters;
+pub mod lost_voters;
 mod survey;
 
 use tamada_model::{Cluster, MemberName};

@@ -36,16 +36,19 @@ pub fn recover(data_dir: &Path, self_addr: &str) -> Result<String, RecoverError>
 }
 
 fn report(self_addr: &str, NewCluster { cluster, revision, others }: &NewCluster) -> String {
-    let alone = format!(
-        "{self_addr} is now the only voter of a new store, {cluster:016x}, with its data up to revision {revision}."
+    let mut report = format!(
+        "{self_addr} is now the only voter of a new store, {cluster:016x}, with its data up to revision {revision}.\n\n\
+         1. Start it, and keep it running."
     );
-    if others.is_empty() {
-        return format!("{alone} Start it.");
-    }
-    format!(
-        "{alone} Start it. Then, on {}: make sure that the old node is stopped, move its raft.data_dir away, start \
-         it; when \
-         it has joined, make it a voter with `tamadactl store promote`. A node that still has the old store's data stops voting once it reaches this one, so keep this one running.",
+    let rejoin = format!(
+        "On each of {} that has survived: stop the node, move its raft.data_dir away, and start it. When it has joined, \
+         make it a voter with `tamadactl store promote`. A node that still has the old store's data stops voting once \
+         it reaches this one.",
         others.join(", ")
-    )
+    );
+    let writes = "Run `tamadactl why`. If there is no leader, it names the failover that brings writes back, and what \
+                  that can lose.";
+    let steps = (!others.is_empty()).then_some(rejoin.as_str()).into_iter().chain([writes]);
+    report.extend(steps.zip(2..).map(|(step, number)| format!("\n{number}. {step}")));
+    report
 }

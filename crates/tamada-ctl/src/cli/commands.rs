@@ -83,6 +83,7 @@ pub const TARGET_NAME: &str = "target-name";
 pub const TARGET_TIME: &str = "target-time";
 pub const TARGET_TIMELINE: &str = "target-timeline";
 pub const TIMEOUT: &str = "timeout";
+pub const SYNTAX: &str = "syntax-only";
 pub const TIMESTAMP: &str = "timestamp";
 pub const TO: &str = "to";
 pub const TYPE: &str = "type";
@@ -166,7 +167,8 @@ fn inspection() -> Vec<Command> {
         command("events", "List failovers, lost members and other events", [cluster(), group(), format(), url()]),
         command("history", "List the past failovers and switchovers", [cluster(), group(), format()]),
         command("why", "Explain what each member is doing, and what would help", [cluster(), members(), group()])
-            .args([format().value_parser(Kind::OneOf(&["pretty", "json", "yaml", "yml"])), url()]),
+            .args([format().value_parser(Kind::OneOf(&["pretty", "json", "yaml", "yml"])), url()])
+            .arg(flag(ALL, "On a terminal, print every member's reasons, as a script gets them")),
         command("show-config", "Print the dynamic configuration", [cluster(), group()]).args([
             option(EFFECTIVE, "MEMBER", "Print each setting of this member (default: the leader) with its origin")
                 .num_args(0..=1)
@@ -177,6 +179,7 @@ fn inspection() -> Vec<Command> {
             .args([
                 option(IGNORE, "CODE", "Do not count findings with this code. Repeatable").action(ArgAction::Append),
                 option(MAX_BACKUP_AGE, "TIME", "Warn if the last backup is older, e.g. 8d; default: 48h"),
+                flag(ALL, "On a terminal, also print the checks that have passed"),
             ]),
         command("connect", "Print the connection settings for applications", [cluster()]).arg(
             option(DRIVER, "NAME", "Only for this driver; psql, psycopg, SQLAlchemy, Django and PDO use libpq")
@@ -469,6 +472,7 @@ fn declared_state(prog: &str) -> Vec<Command> {
                 flag(CHECK, "Only print the difference; exit with 3 if there is one"),
                 flag(PRUNE, "Permit the removal of slots and of the backup settings"),
                 flag(RESTART, "Apply the pending restarts, one member at a time"),
+                flag(SYNTAX, "Only read the file, which needs no cluster").conflicts_with_all([CHECK, PRUNE, RESTART]),
             ]),
     ]
 }

@@ -21,9 +21,9 @@ use tamada_dcs::{Change, key};
 use tamada_model::{Action, Document, shell_word};
 
 use super::backups_setup::{self, refusal};
-use super::edit_config::{self, diff, parameters, warn};
+use super::edit_config::{self, diff, parameters, restart_hint, warn};
 use super::{config_key, hba, require_permitted, restart};
-use crate::cli::{Args, CHECK, DECLARED, FORCE, PRUNE, RESTART, ROLLING};
+use crate::cli::{Args, CHECK, DECLARED, FORCE, PRUNE, RESTART, ROLLING, SYNTAX};
 use crate::context::{Context, update_failure};
 use crate::failure::Failure;
 use crate::members::NamedCluster;
@@ -52,6 +52,9 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     ctx.console.report.set("diff", "");
     ctx.console.report.set("pending_restart", json!([]));
     let declared = edit_config::read(ctx, args.text(DECLARED).unwrap_or_default(), file::parse).await?;
+    if args.flag(SYNTAX) {
+        return Ok(());
+    }
     let named = hba::read(ctx, args).await?;
     let merge = |stored: &Document| Merge::new(stored, &declared, args.flag(PRUNE), &named.scope, named.group);
     let before = named.config_in_force();
@@ -68,6 +71,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     }
     let (differs, is_new_repository) = (after != before, url(&after).is_some() && url(&after) != url(&before));
     let mut restarts = effects::restarts(&before, &after);
+    restarts.retain(|name| !restart_hint::is_undone(&named.cluster, &after, name));
     // A mistake can put a secret where no mask expects it, so the difference is printed afterwards.
     require_valid(ctx, &named, &declared, &after).await?;
     warn(ctx, &warnings);

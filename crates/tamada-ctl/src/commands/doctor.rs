@@ -1,5 +1,7 @@
 //! `doctor`: checks a running cluster, and exits with 0, 1 or 2 as a monitoring plugin does.
 
+mod screen;
+
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -8,7 +10,7 @@ use tamada_diagnose::doctor::{Code, DEFAULT_MAX_BACKUP_AGE, Limits, Outcome, Sta
 use tamada_model::units;
 use tamada_wire::json;
 
-use crate::cli::{Args, CLUSTER, IGNORE, MAX_BACKUP_AGE};
+use crate::cli::{ALL, Args, CLUSTER, IGNORE, MAX_BACKUP_AGE};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::format::{EmptyCells, Format, Sheet};
@@ -38,7 +40,9 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         outcomes.sort_by_key(Outcome::order);
         let worst = outcomes.first().map_or(Status::Ok, |worst| worst.status.verdict());
         verdict = verdict.min(worst);
-        texts.push((worst, text(&formation::label(&scope, group), worst, &outcomes)));
+        let label = formation::label(&scope, group);
+        let on_screen = ctx.console.width().map(|width| screen::text(&label, worst, &outcomes, args.flag(ALL), width));
+        texts.push((worst, on_screen.unwrap_or_else(|| text(&label, worst, &outcomes))));
         results.extend(outcomes.iter().flat_map(Outcome::results).map(|result| formation::with_group(result, group)));
     }
     // A monitoring system shows the first line, so the worst group comes first.

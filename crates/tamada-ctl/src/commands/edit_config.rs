@@ -79,7 +79,8 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         super::pause::primaries::check(ctx, &mut now, false).await?;
     }
     let command = format!("{} restart {scope} --rolling", ctx.prog);
-    let restart = |unapplied: &[String]| restart_hint::describe(&before.value, &to_store, unapplied, &command);
+    let restart =
+        |unapplied: &[String]| restart_hint::describe(&named.cluster, &before.value, &to_store, unapplied, &command);
     let hint = match restart(&[]) {
         _ if !refused.is_empty() => Some(CORRECT_REFUSED.to_owned()),
         Some(_) => restart(&parameters::unapplied(ctx, &named.cluster).await.unwrap_or_default()),
@@ -89,7 +90,16 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     if let Some(hint) = hint {
         ctx.console.print_error(&format!("Hint: {hint}"));
     }
+    note_declared_file(ctx);
     Ok(())
+}
+
+/// The cluster does not know whether a file describes it, and every hint that names such a command leads here.
+pub(super) fn note_declared_file(ctx: &mut Context) {
+    if ctx.console.is_terminal() {
+        ctx.console
+            .print_error("Note: if you use `apply` or Ansible, change your file too, or the next run undoes this.");
+    }
 }
 
 /// A value that the command gives is checked as a new one, although an earlier run may have stored it.

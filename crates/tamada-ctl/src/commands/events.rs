@@ -48,8 +48,9 @@ pub async fn list(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         Format::Json => ctx.console.print(json::spaced(&document())),
         Format::Yaml => ctx.console.print(yaml::dump(&document())),
         format @ (Format::Pretty | Format::Topology | Format::Tsv) => {
+            let zone = if format.is_table() && ctx.console.is_terminal() { "" } else { "%:z" };
             let rows = list.all().iter().map(|event| {
-                let at = ZonedTime::local(event.at).format("%Y-%m-%d %H:%M:%S%:z");
+                let at = ZonedTime::local(event.at).format(&format!("%Y-%m-%d %H:%M:%S{zone}"));
                 let open = if is_open(event) { "*" } else { "" };
                 vec![at.into(), event.kind.to_string().into(), open.into(), event.text.as_str().into()]
             });

@@ -126,6 +126,7 @@ async fn change(ctx: &mut Context, args: &Args, edit: &Edit<'_>) -> Result<(), F
     if let Edit::Add { rule, .. } = edit {
         report_bypasses(ctx, &verdicts, rule);
     }
+    super::edit_config::note_declared_file(ctx);
     ctx.if_interrupted = Some(Failure::command("Stopped waiting; the change is stored, and the members will load it"));
     survey::await_loaded(ctx, &named, None).await
 }

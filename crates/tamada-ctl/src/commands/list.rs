@@ -95,7 +95,7 @@ async fn show_notes(ctx: &mut Context, named: &NamedCluster, format: Format) {
             ctx.console.print(format_args!(" Warning: {correction}; see: {} why {scope}", ctx.prog));
         }
         for (name, _) in named.cluster.lost_members() {
-            ctx.console.print(format_args!(" Absent: {name} has no member key; see: {} doctor {scope}", ctx.prog));
+            ctx.console.print(format_args!(" Absent: {name} is down or cut off; see: {} why {scope}", ctx.prog));
         }
         ctx.console.flush();
         show_virtual_ips(ctx, &named.cluster).await;

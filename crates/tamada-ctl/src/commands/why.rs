@@ -1,5 +1,7 @@
 //! `why`: prints what each member is doing, since when, the cause, and what would help.
 
+mod screen;
+
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -12,11 +14,11 @@ use tamada_wire::json;
 use tamada_wire::rest::MemberWhy;
 use tamada_wire::time::ZonedTime;
 
-use crate::cli::{Args, CLUSTER, MEMBERS, URL};
+use crate::cli::{ALL, Args, CLUSTER, MEMBERS, URL};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::format::Format;
-use crate::formation;
+use crate::{formation, wrap};
 
 pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let scope = ctx.scope(args.text(CLUSTER))?;
@@ -36,9 +38,12 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         }
         let texts = members.iter_mut().flat_map(|member| member.cause.iter_mut().chain(&mut member.hint));
         formation::add_group_option(texts.chain(problem.as_mut().map(|problem| &mut problem.hint)), group);
-        documents.push(formation::with_group(document(&survey, problem.as_ref(), &members), group));
-        paragraphs.push(summary(&survey, group, problem.as_ref(), &members));
-        paragraphs.extend(members.iter().map(paragraph));
+        let (summary, problem, width) = (summary(&survey, group, &members), problem.as_ref(), ctx.console.width());
+        let brief = width.filter(|_| wanted.is_empty() && !args.flag(ALL));
+        let brief = brief.map(|width| screen::text(&summary, &survey, problem, &members, width));
+        infer::add_lost_voters(&survey, &mut members);
+        documents.push(formation::with_group(document(&survey, problem, &members), group));
+        paragraphs.push(brief.unwrap_or_else(|| in_full(&summary, problem, &members, width)));
         has_members |= !members.is_empty();
     }
     let document = match ctx.covers_all_groups(args) {
@@ -94,7 +99,7 @@ fn document(survey: &Survey, problem: Option<&Problem>, members: &[MemberWhy]) -
     })
 }
 
-fn summary(survey: &Survey, group: Option<i64>, problem: Option<&Problem>, members: &[MemberWhy]) -> String {
+fn summary(survey: &Survey, group: Option<i64>, members: &[MemberWhy]) -> String {
     let mut text = format!("Cluster {}: ", formation::label(&survey.scope, group));
     match &survey.dcs {
         Ok(named) => {
@@ -110,13 +115,34 @@ fn summary(survey: &Survey, group: Option<i64>, problem: Option<&Problem>, membe
         }
         Err(_) => text += "the leader is unknown",
     }
-    if let Some(Problem { code, cause, hint }) = problem {
-        text += &format!("\n  Why:    {cause} [{code}]\n  Hint:   {hint}");
-    }
     text
 }
 
-fn paragraph(member: &MemberWhy) -> String {
+/// A paragraph for the cluster, and one for each member. It is wrapped only on a terminal.
+fn in_full(summary: &str, problem: Option<&Problem>, members: &[MemberWhy], width: Option<usize>) -> String {
+    let of_members = members.iter().map(|member| paragraph(&heading(member, true), &details(member, true), width));
+    Vec::from_iter([paragraph(summary, &of_problem(problem), width)].into_iter().chain(of_members)).join("\n\n")
+}
+
+/// A label and its text.
+type Row = (&'static str, String);
+
+fn paragraph(heading: &str, rows: &[Row], width: Option<usize>) -> String {
+    let line = |label: &str, text: &str| match width {
+        Some(width) => wrap::labelled(label, text, width),
+        None => format!("{label}{text}"),
+    };
+    let rows = rows.iter().map(|(label, text)| line(&format!("  {label:<7} "), text));
+    Vec::from_iter([line("", heading)].into_iter().chain(rows)).join("\n")
+}
+
+fn of_problem(problem: Option<&Problem>) -> Vec<Row> {
+    let rows =
+        |Problem { code, cause, hint }: &Problem| [("Why:", format!("{cause} [{code}]")), ("Hint:", hint.clone())];
+    problem.into_iter().flat_map(rows).collect()
+}
+
+fn heading(member: &MemberWhy, with_date: bool) -> String {
     let mut text = member.name.clone();
     let facts: Vec<&str> = member.role.iter().chain(&member.state).map(String::as_str).collect();
     if !facts.is_empty() {
@@ -124,16 +150,20 @@ fn paragraph(member: &MemberWhy) -> String {
     }
     text += &format!(": {}", member.code.text());
     if let Some((since, seconds)) = member.since.zip(member.seconds) {
-        let since = local_time(since);
-        text += &format!(" for {}, since {since}", rough_duration(Duration::from_secs(seconds)));
-    }
-    let progress = member.progress.as_ref().map(ToString::to_string);
-    for (label, line) in
-        [("Status:", &member.status), ("Copy:", &progress), ("Why:", &member.cause), ("Hint:", &member.hint)]
-    {
-        text.extend(line.iter().map(|line| format!("\n  {label:<7} {line}")));
+        text += &format!(" for {}", rough_duration(Duration::from_secs(seconds)));
+        text.extend(with_date.then(|| format!(", since {}", local_time(since))));
     }
     text
+}
+
+fn details(member: &MemberWhy, with_status: bool) -> Vec<Row> {
+    let rows = [
+        ("Status:", member.status.clone().filter(|_| with_status)),
+        ("Copy:", member.progress.as_ref().map(ToString::to_string)),
+        ("Why:", member.cause.clone()),
+        ("Hint:", member.hint.clone()),
+    ];
+    rows.into_iter().filter_map(|(label, text)| Some((label, text?))).collect()
 }
 
 fn local_time(at: Wall) -> String {
@@ -154,6 +184,7 @@ mod tests {
         let member = MemberWhy { progress, ..MemberWhy::new("b", tamada_model::Code::Cloning) };
         let body = json!(WhyDocument { member, scope: "test".into(), members: [].into() });
         let received = WhyDocument::parse(&body).unwrap();
-        assert_eq!(paragraph(&received.member), "b: cloning\n  Copy:   pg_basebackup: 42%, 0:03:20 elapsed");
+        let text = paragraph(&heading(&received.member, true), &details(&received.member, true), None);
+        assert_eq!(text, "b: cloning\n  Copy:   pg_basebackup: 42%, 0:03:20 elapsed");
     }
 }

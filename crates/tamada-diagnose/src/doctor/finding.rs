@@ -49,6 +49,8 @@ pub struct Outcome {
     pub code: Option<Code>,
     /// Empty for a finding about the cluster.
     pub members: Vec<String>,
+    /// The host of a finding that is not about a member, such as a voter's.
+    pub host: Option<String>,
     /// Tells findings with the same code and member apart, so that each gets an event.
     pub object: Option<String>,
     pub message: String,
@@ -59,6 +61,10 @@ impl Outcome {
     /// The worst come first, and among them a lost site, which causes many of the others.
     pub fn order(&self) -> (Status, bool) {
         (self.status, self.code != Some(Code::SiteDown))
+    }
+
+    pub(super) fn hosts(&self) -> impl Iterator<Item = &String> {
+        self.members.iter().chain(&self.host)
     }
 
     pub fn on(&mut self, member: &str) -> &mut Self {
@@ -118,6 +124,7 @@ impl Findings {
             status,
             code: Some(code),
             members: Vec::new(),
+            host: None,
             object: None,
             message,
             hint: None,
@@ -162,6 +169,7 @@ impl Findings {
                 status: Status::Ok,
                 code: None,
                 members: Vec::new(),
+                host: None,
                 object: None,
                 message,
                 hint: None,

@@ -4,8 +4,8 @@ use tamada_net::address::split;
 
 use super::NodeStatuses;
 
-const IF_VOTERS_ARE_LOST: &str = "If they are lost for good, see \"Recover from a lost majority\" in the manual \
-                                  (operate/embedded-store.md in /usr/share/doc/tamada/manual or the source's docs)";
+const IF_VOTERS_ARE_LOST: &str = "If they are lost for good, follow \"Recover from a lost majority\" in \
+                                  /usr/share/doc/tamada/manual/operate/embedded-store.md";
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Outage {

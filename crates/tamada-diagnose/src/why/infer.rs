@@ -20,7 +20,8 @@ pub struct Problem {
 
 /// The diagnoses of the wanted members, or of all, by name.
 pub fn members(survey: &Survey, wanted: &[String]) -> Result<Vec<MemberWhy>, String> {
-    let absent = survey.cluster().map(Cluster::absent_names).unwrap_or_default();
+    let mut absent = survey.cluster().map(Cluster::absent_names).unwrap_or_default();
+    absent.retain(|absent| survey.members.keys().all(|name| name.slot_name() != MemberName::new(*absent).slot_name()));
     let mut members: Vec<MemberWhy> =
         survey.members.iter().filter_map(|(name, response)| of_response(name, response, survey)).collect();
     if wanted.is_empty() {
@@ -140,8 +141,7 @@ fn of_response(name: &MemberName, response: &Response, survey: &Survey) -> Optio
     })
 }
 
-/// Adds what the agent's HA cycle does not know: which kind of DCS there is, its lost voters, and the state of the
-/// virtual IPs.
+/// Adds what the agent's HA cycle does not know: which kind of DCS there is, and the state of the virtual IPs.
 fn completed(mut why: MemberWhy, survey: &Survey) -> MemberWhy {
     if why.hint == Some(Diagnosis::dcs_hint(None)) {
         why.hint = Some(Diagnosis::dcs_hint(Some(survey.dcs_kind.status_command())));
@@ -154,11 +154,18 @@ fn completed(mut why: MemberWhy, survey: &Survey) -> MemberWhy {
         let hint = crate::vip::missing_hint(cluster, &survey.scope, &why.name);
         append(&mut why.hint, &hint);
     }
-    if is_leader && let Some(lost) = survey.store.as_ref().and_then(lost_voters::cause) {
+    why
+}
+
+/// Adds the embedded store's lost voters to the leader's diagnosis.
+pub fn add_lost_voters(survey: &Survey, members: &mut [MemberWhy]) {
+    let leader = survey.cluster().and_then(Cluster::leader_name);
+    let leader = leader.filter(|name| matches!(survey.members.get(*name), Some(Response::Why(_))));
+    let why = members.iter_mut().find(|why| leader.is_some_and(|name| name.as_str() == why.name));
+    if let Some((why, lost)) = why.zip(survey.store.as_ref().and_then(lost_voters::cause)) {
         append(&mut why.cause, &lost);
         append(&mut why.hint, lost_voters::HINT);
     }
-    why
 }
 
 fn append(text: &mut Option<String>, more: &str) {

@@ -64,7 +64,7 @@ pub async fn try_parameters(ctx: &mut Context, named: &NamedCluster, after: &Doc
     if unchecked.len() == members.len() {
         return vec!["no member could try the parameters".to_owned()];
     }
-    objections.iter().map(|(text, names)| format!("{} would report: {text}", names.join(", "))).collect()
+    objections.iter().map(|(text, names)| format!("on {}: {text}", names.join(", "))).collect()
 }
 
 #[derive(Default)]

@@ -24,7 +24,7 @@ pub async fn warnings(ctx: &Context, cluster: &Cluster, before: &Document, after
     let request = Request { method: Method::POST, path: PARAMETERS_PATH, body: Some(&body), timeout: TIMEOUT };
     let reply: Value = serde_json::from_slice(&ctx.call(cluster.member(name)?, request).await.ok()?.body).ok()?;
     let warnings = reply["warnings"].as_array()?.iter().filter_map(Value::as_str);
-    Some(warnings.map(|warning| format!("{name} would report: {warning}")).collect())
+    Some(warnings.map(|warning| format!("on {name}: {warning}")).collect())
 }
 
 /// The warnings for new values that the member's own file or variables override.

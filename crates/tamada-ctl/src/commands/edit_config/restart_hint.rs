@@ -6,7 +6,9 @@ use serde_json::Value;
 use tamada_config::dynamic;
 use tamada_model::document::scalar_text;
 use tamada_model::restart_parameters::{LimitChange, needs_restart};
-use tamada_model::{ChangedValue, Document, controlled};
+use tamada_model::{ChangedValue, Cluster, Document, Member, controlled};
+
+use crate::commands::apply::is_equal;
 
 /// The built-in parameters that change in any role, and need a restart.
 pub fn names(before: &Document, after: &Document) -> BTreeSet<String> {
@@ -19,10 +21,27 @@ pub fn names(before: &Document, after: &Document) -> BTreeSet<String> {
     names
 }
 
+/// Whether every member waits for a restart to leave the value to which `after` returns.
+pub fn is_undone(cluster: &Cluster, after: &Document, name: &str) -> bool {
+    let Some(wanted) = parameters(after, &["parameters"]).remove(name) else { return false };
+    let runs_with_it = |member: &Member| {
+        let running = member.pending_restart_reason.get(name).map(|change| change.old.as_str().into());
+        running.is_some_and(|old| is_equal(&["postgresql", "parameters", name], &old, &wanted.as_str().into()))
+    };
+    !cluster.members.is_empty() && cluster.members.values().all(|member| runs_with_it(member))
+}
+
 /// `None` if no built-in parameter that needs a restart has changed. `command` applies the change. The values
 /// of `unapplied` in `before` are not in force.
-pub fn describe(before: &Document, after: &Document, unapplied: &[String], command: &str) -> Option<String> {
-    let changed = names(before, after);
+pub fn describe(
+    cluster: &Cluster,
+    before: &Document,
+    after: &Document,
+    unapplied: &[String],
+    command: &str,
+) -> Option<String> {
+    let mut changed = names(before, after);
+    changed.retain(|name| !is_undone(cluster, after, name));
     let [before, after] = [before, after].map(|config| parameters(config, &["parameters"]));
     let value = |of: &BTreeMap<String, String>, name: &str| of.get(name).cloned().unwrap_or_default();
     let changes: BTreeMap<&str, ChangedValue> = changed
@@ -40,7 +59,11 @@ pub fn describe(before: &Document, after: &Document, unapplied: &[String], comma
         (false, false) => "every member, in any order",
     };
     // The server may run with the default, or with an earlier value that was kept in place of the refused one.
-    let is_uncertain = changes.keys().all(|name| !after.contains_key(*name) && unapplied.iter().any(|one| one == name));
+    let was_not_in_force = |name: &str| {
+        unapplied.iter().any(|one| one == name)
+            || cluster.members.values().any(|member| member.pending_restart_reason.contains_key(name))
+    };
+    let is_uncertain = changes.keys().all(|name| !after.contains_key(*name) && was_not_in_force(name));
     let names = changes.into_keys().collect::<Vec<_>>().join(", ");
     if is_uncertain {
         return Some(format!(
@@ -71,8 +94,25 @@ mod tests {
     fn removing_a_value_that_was_not_in_force_asks_for_no_restart() {
         let config = |parameters| json!({"postgresql": {"parameters": parameters}}).as_object().unwrap().clone();
         let (before, refused) = (config(json!({"shared_buffers": "1G"})), ["shared_buffers".to_owned()]);
-        let asks = |after, unapplied| describe(&before, &config(after), unapplied, "").unwrap().contains("needs a");
+        let asks = |after, unapplied| {
+            describe(&Cluster::default(), &before, &config(after), unapplied, "").unwrap().contains("needs a")
+        };
         assert!(!asks(json!({}), &refused[..]));
         assert!(asks(json!({}), &[]) && asks(json!({"shared_buffers": "1GB"}), &refused));
+    }
+
+    #[test]
+    fn undoing_a_pending_change_needs_no_restart() {
+        let config = |text: &str| tamada_config::yaml::parse(text).unwrap().as_object().unwrap().clone();
+        let before = config("postgresql: {parameters: {max_connections: 200}}");
+        let pending = [("max_connections".to_owned(), ChangedValue { old: "100".into(), new: "200".into() })];
+        let mut cluster = Cluster::default();
+        let waiting = Member { pending_restart_reason: pending.into(), ..Member::default() };
+        cluster.members.insert("a".into(), waiting.into());
+        let asks = |cluster: &Cluster, after| describe(cluster, &before, &config(after), &[], "").is_some();
+        assert!(!asks(&cluster, "{}") && !asks(&cluster, "postgresql: {parameters: {max_connections: 100}}"));
+        assert!(asks(&cluster, "postgresql: {parameters: {max_connections: 150}}"));
+        cluster.members.insert("restarted".into(), Member::default().into());
+        assert!(asks(&cluster, "{}"));
     }
 }

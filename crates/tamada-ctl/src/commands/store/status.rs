@@ -24,9 +24,11 @@ pub fn show(ctx: &mut Context, nodes: &NodeStatuses, format: Format) {
     if nodes.responses().next().is_none() {
         return;
     }
-    store::sheet(nodes, format).print(&mut ctx.console, format);
+    // `list` gives the shorter title to the primary. Scripts have always got it here too.
+    let title = if format.is_table() && ctx.console.is_terminal() { "Raft leader" } else { "Leader" };
+    store::sheet(nodes, format, title).print(&mut ctx.console, format);
     if format.is_table() {
-        store::footer(nodes).iter().for_each(|line| ctx.console.print(line));
+        store::footer(nodes, title).iter().for_each(|line| ctx.console.print(line));
     } else {
         nodes.warnings().iter().for_each(|warning| ctx.console.warn(warning));
     }

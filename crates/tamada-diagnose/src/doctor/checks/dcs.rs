@@ -51,9 +51,10 @@ pub fn dcs(observed: &Observed, findings: &mut Findings) -> String {
             true => node.remedy.unwrap_or(if_running),
             false => node.remedy.unwrap_or("start that node or repair the network to it"),
         };
-        findings
-            .add(Status::Warning, Code::DcsNodeDown, format!("DCS node {name}{}: {problem}; {count}", node.address))
-            .hint(format!("{remedy}; see {inspect}"));
+        let message = format!("DCS node {name}{}: {problem}; {count}", node.address);
+        let finding = findings.add(Status::Warning, Code::DcsNodeDown, message);
+        finding.host.clone_from(&node.name);
+        finding.hint(format!("{remedy}; see {inspect}"));
     }
     if let (Ok(cluster), DcsKind::Embedded | DcsKind::Etcd3) = (&observed.cluster, dcs.kind) {
         redundancy(dcs, cluster.settings.failsafe_mode.is_on(), findings);

@@ -210,6 +210,9 @@ fn check_dcs_majority(input: &Input<'_>, leader: &MemberFacts) -> Result<(), Imp
     }
     Err(Impossible {
         reason: format!("without its host, {left} of {} DCS voters would be left, which is no majority", nodes.len()),
-        hint: "run three healthy DCS voters on separate hosts".to_owned(),
+        hint: match nodes.iter().any(|node| node.problem.is_some()) {
+            true => "start the DCS voters that are down".to_owned(),
+            false => "run three DCS voters on separate hosts".to_owned(),
+        },
     })
 }

@@ -21,8 +21,16 @@ impl Watcher {
                 _ => (Status::Note, code),
             };
             let (members, message) = (vec!["a".to_owned()], "text".to_owned());
-            let outcome =
-                Outcome { check: "disks", status, code: Some(code), members, object: None, message, hint: None };
+            let outcome = Outcome {
+                check: "disks",
+                status,
+                code: Some(code),
+                members,
+                host: None,
+                object: None,
+                message,
+                hint: None,
+            };
             let now = Now { mono: Mono::new(Duration::from_secs(self.seconds)), wall: self.after(0) };
             let input = Input { report: &self.report, list: &self.list, rank: Some(0), now };
             let mut events = tracker.step(&input, &Checkup { keys: &keys, outcomes: vec![outcome] });

@@ -1,0 +1,68 @@
+//! `why` on a terminal: what is wrong and the next step come first, and every other member gets one line.
+
+use tamada_diagnose::why::{Problem, Survey, lost_voters};
+use tamada_model::{Code, MemberName, Severity};
+use tamada_wire::rest::MemberWhy;
+
+use super::{details, heading, of_problem, paragraph};
+
+/// `members` must not yet say which voters are lost.
+pub fn text(summary: &str, survey: &Survey, problem: Option<&Problem>, members: &[MemberWhy], width: usize) -> String {
+    let candidate = best_candidate(survey, members);
+    let is_explained = |member: &MemberWhy| match (problem, candidate) {
+        _ if survey.full_disks.contains_key(&MemberName::new(&*member.name)) => false,
+        (Some(problem), _) if problem.code == Code::DcsUnreachable => is_down(member) || member.code == problem.code,
+        (_, Some(best)) => member.name != best.name && (is_in_race(member) || member.code == Code::MemberAbsent),
+        _ => false,
+    };
+    let has_news = |member: &MemberWhy| member.hint.is_some() || member.severity != Severity::Ok.text();
+    let (mut entries, others): (Vec<_>, Vec<_>) =
+        members.iter().partition(|member| has_news(member) && !is_explained(member));
+    let leader = survey.cluster().and_then(|cluster| cluster.leader_name());
+    let is_leader = |member: &MemberWhy| leader.is_some_and(|name| name.as_str() == member.name);
+    entries.sort_by_key(|member| {
+        let is_fine = [Severity::Ok, Severity::Info].map(Severity::text).contains(&&*member.severity);
+        (is_fine, !is_leader(member), candidate.is_some_and(|best| best.name == member.name))
+    });
+
+    let width = Some(width);
+    let mut paragraphs = vec![paragraph(summary, &of_problem(problem), width)];
+    let mut lost = survey.store.as_ref().and_then(lost_voters::cause).filter(|_| leader.is_some());
+    for member in entries {
+        // Patroni's status line says less than a cause does.
+        let mut rows = details(member, member.cause.is_none());
+        rows.extend(lost.take_if(|_| is_down(member)).map(|cause| ("Also:", cause)));
+        paragraphs.push(paragraph(&heading(member, false), &rows, width));
+    }
+    let of_store = lost.map(|cause| [("Why:", cause), ("Hint:", lost_voters::HINT.to_owned())]);
+    paragraphs
+        .extend(of_store.map(|rows| paragraph(&format!("The store: {}", Code::DcsNodeDown.text()), &rows, width)));
+    let mut lines: Vec<_> = others.iter().map(|member| heading(member, false)).collect();
+    if others.iter().any(|member| member.cause.is_some()) {
+        lines.push("--all shows every member's reasons.".to_owned());
+    }
+    paragraphs.extend((!lines.is_empty()).then(|| lines.join("\n")));
+    paragraphs.join("\n\n")
+}
+
+fn is_down(member: &MemberWhy) -> bool {
+    member.code == Code::MemberAbsent || member.code == Code::AgentUnreachable
+}
+
+/// Whether PostgreSQL runs as a standby, so that the member's diagnosis is its view of the leader race.
+fn is_in_race(member: &MemberWhy) -> bool {
+    member.role.as_deref() == Some("replica")
+        && matches!(member.state.as_deref(), Some("running" | "streaming" | "in archive recovery"))
+}
+
+/// Without a leader, the standby with the most WAL. Its hint names the failover that loses least.
+fn best_candidate<'m>(survey: &Survey, members: &'m [MemberWhy]) -> Option<&'m MemberWhy> {
+    let named = survey.dcs.as_ref().ok().filter(|named| named.cluster.is_unlocked())?;
+    let rank = |member: &&MemberWhy| {
+        let name = MemberName::new(&*member.name);
+        let key = named.cluster.member(&name)?;
+        let position = named.shared_position(key.timeline, key.xlog_location.max(key.receive_lsn)?);
+        Some((position, !key.tags.nofailover(), named.cluster.trusted_sync().is_ok_and(|sync| sync.lists(&name))))
+    };
+    members.iter().filter(|member| is_in_race(member) && member.hint.is_some()).max_by_key(rank)
+}

@@ -1,0 +1,106 @@
+//! Groups findings by their cause, so that the operator gets one step for each thing that is wrong.
+
+use super::finding::{Code, Outcome, Status};
+
+/// A finding, and those that will end with it.
+pub struct Entry<'a> {
+    pub cause: &'a Outcome,
+    pub consequences: Vec<&'a Outcome>,
+}
+
+/// The findings that can cause others. An earlier one also explains a later one, and never the reverse.
+const CAUSES: [Code; 6] = [
+    Code::SiteDown,
+    Code::DcsUnreachable,
+    Code::NoLeader,
+    Code::MemberAbsent,
+    Code::AgentUnreachable,
+    Code::DcsNodeDown,
+];
+
+const HOST_IS_DOWN: [Code; 3] = [Code::MemberAbsent, Code::AgentUnreachable, Code::DcsNodeDown];
+
+/// What the cluster as a whole lacks while a host is down.
+const OF_A_LOST_HOST: [Code; 4] =
+    [Code::FailoverImpossible, Code::FastFailoverInactive, Code::SiteLossStopsDcs, Code::SiteLossStopsWrites];
+
+/// The worst entry comes first. Passed checks and ignored findings are left out.
+pub fn entries(outcomes: &[Outcome]) -> Vec<Entry<'_>> {
+    let mut findings: Vec<_> = outcomes.iter().filter(|outcome| outcome.status <= Status::Note).collect();
+    findings.sort_by_key(|outcome| CAUSES.iter().take_while(|code| outcome.code != Some(**code)).count());
+    let mut entries = Vec::<Entry<'_>>::new();
+    for finding in findings {
+        match entries.iter_mut().find(|entry| explains(entry.cause, finding)) {
+            Some(entry) => entry.consequences.push(finding),
+            None => entries.push(Entry { cause: finding, consequences: Vec::new() }),
+        }
+    }
+    entries.sort_by_key(Entry::status);
+    entries
+}
+
+impl Entry<'_> {
+    pub fn status(&self) -> Status {
+        self.consequences.iter().map(|outcome| outcome.status).fold(self.cause.status, Status::min)
+    }
+}
+
+fn explains(cause: &Outcome, finding: &Outcome) -> bool {
+    let Some((code, other)) = cause.code.zip(finding.code) else { return false };
+    let is_of_lost_host = OF_A_LOST_HOST.contains(&other);
+    let is_about_host =
+        finding.hosts().next().is_some() && finding.hosts().all(|host| cause.hosts().any(|it| it == host));
+    match code {
+        // Several members report one thing, such as a pooler's fault.
+        _ if code == other && cause.hint == finding.hint && cause.status == finding.status => true,
+        Code::SiteDown => is_of_lost_host || HOST_IS_DOWN.contains(&other),
+        Code::DcsUnreachable => [Code::DcsNodeDown, Code::AgentUnreachable, Code::NotChecked].contains(&other),
+        Code::NoLeader => other == Code::NotChecked && finding.members.is_empty(),
+        _ if HOST_IS_DOWN.contains(&code) => {
+            is_of_lost_host || is_about_host && (other == Code::NotChecked || HOST_IS_DOWN.contains(&other))
+        }
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::doctor::finding::Findings;
+
+    /// Each entry as `cause<consequence,…`, from findings that are about the named host or the cluster.
+    fn grouped(found: &[(Status, Code, &str)]) -> String {
+        let mut findings = Findings::new("test");
+        for (status, code, host) in found {
+            let outcome = findings.add(*status, *code, format!("{}{host}", code.text()));
+            outcome.host = Some((*host).to_owned()).filter(|host| !host.is_empty());
+            outcome.hint(format!("mend {host}"));
+        }
+        let outcomes = findings.or_passed(String::new());
+        let describe = |entry: Entry<'_>| {
+            let consequences = Vec::from_iter(entry.consequences.iter().map(|outcome| outcome.message.as_str()));
+            format!("{}<{}", entry.cause.message, consequences.join(","))
+        };
+        Vec::from_iter(entries(&outcomes).into_iter().map(describe)).join(" ")
+    }
+
+    #[test]
+    fn a_lost_host_is_one_entry_and_hides_no_other_fault() {
+        use Status::{Critical, Warning};
+        let found = [
+            (Warning, Code::DcsNodeDown, "1"),
+            (Warning, Code::DcsNodeDown, "3"),
+            (Warning, Code::MemberAbsent, "1"),
+            (Warning, Code::FailoverImpossible, ""),
+            (Critical, Code::DiskSpaceLow, "2"),
+        ];
+        let expected = "disk-space-low2< member-absent1<dcs-node-down1,failover-impossible dcs-node-down3<";
+        assert_eq!(grouped(&found), expected);
+    }
+
+    #[test]
+    fn a_lost_majority_stands_for_its_voters() {
+        let found = [(Status::Warning, Code::DcsNodeDown, "1"), (Status::Critical, Code::DcsUnreachable, "")];
+        assert_eq!(grouped(&found), "dcs-unreachable<dcs-node-down1");
+    }
+}

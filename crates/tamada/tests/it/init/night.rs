@@ -1,0 +1,75 @@
+//! What an operator reads on a terminal, from a healthy cluster to a lost majority, and the way back to writes.
+
+use super::hosts::Hosts;
+use crate::cluster::wait;
+use crate::doctor::doctor_command;
+
+const NAMES: [&str; 2] = ["db1", "db2"];
+const WITNESS: usize = 2;
+const ROWS: usize = 24;
+
+/// Waits until the command shows the texts in this order, and returns what it shows on 80 columns, in one line.
+fn screen(hosts: &Hosts, host: usize, command: &str, texts: &[&str]) -> String {
+    let on = |columns: usize| {
+        let script = format!("SHELL=/bin/sh script -qec 'stty cols {columns}; {command}' /dev/null");
+        let output = hosts.run(host, &script).unwrap_or_else(|output| output);
+        // Only a command or a path may be longer.
+        let fits = |line: &str| line.chars().count() <= columns || line.contains("tamadactl ") || line.contains(".md");
+        assert!(output.lines().all(fits), "{output}");
+        output
+    };
+    on(120);
+    let shown = wait(&format!("{command} shows {texts:?}"), || {
+        let output = on(80);
+        let words = Vec::from_iter(output.split_whitespace()).join(" ");
+        texts.iter().try_fold(words.as_str(), |rest, text| Some(rest.split_once(text)?.1)).map(|_| output)
+    });
+    println!("$ {command}\n{shown}");
+    assert!(shown.lines().count() <= ROWS || command.contains("--all") || command.contains("events"), "{shown}");
+    Vec::from_iter(shown.split_whitespace()).join(" ")
+}
+
+#[test]
+fn each_screen_has_one_next_step_and_the_hints_lead_back_to_writes() {
+    Hosts::with_a_past(|mut hosts| {
+        let lost = usize::from(hosts.wait_for_replicas(WITNESS, 1) == "db2");
+        let (left, doctor) = (1 - lost, doctor_command(""));
+        let (former, survivor) = (NAMES[lost], NAMES[left]);
+        screen(&hosts, left, &doctor, &["OK: cluster main", "would be promoted", "--all shows them"]);
+        screen(&hosts, left, &format!("{doctor} --all"), &["wraparound"]);
+        screen(&hosts, left, "tamadactl why", &[&format!("the leader is {former}"), "following"]);
+        screen(&hosts, left, "tamadactl list", &["Quorum Standby"]);
+        screen(&hosts, left, "tamadactl store status", &["Raft leader"]);
+        assert!(hosts.run(left, &doctor).unwrap_or_else(|output| output).contains("\nok        wraparound: "));
+
+        hosts.cluster.kill_host(lost);
+        let failover = format!("failover from {former} to {survivor}");
+        wait("the log tells the failover", || hosts.cluster.log(left).find(&format!("event: {failover}")));
+        screen(&hosts, left, "tamadactl events", &["failover", &failover[9..]]);
+        let absent = format!("{former}: member-absent");
+        let why = screen(&hosts, left, "tamadactl why", &[&absent, "Hint:", "Also: the embedded store", "leading"]);
+        let found = screen(&hosts, left, &doctor, &["member-absent", "Hint:", "Also: dcs-node-down", "Also: failover-imp"]);
+        assert_eq!([why, found].map(|text| text.matches("Hint:").count()), [1, 1]);
+
+        hosts.cluster.kill_host(WITNESS);
+        for command in ["tamadactl why", &doctor] {
+            let text = screen(&hosts, left, command, &["the DCS cannot be read", "Hint:", "Recover from a lost majority"]);
+            assert_eq!(text.matches("Hint:").count(), 1, "{text}");
+        }
+
+        hosts.cluster.stop(left);
+        let steps = hosts.succeeds(left, "printf 'main\\nYes I am aware\\n' | tamadactl store recover");
+        assert!(steps.contains("Run `tamadactl why`"), "{steps}");
+        hosts.start(left);
+        let why = wait("the survivor leads, or why names a failover", || {
+            let why = hosts.run(left, "tamadactl why").ok()?;
+            (why.contains("--candidate") || why.contains("(primary, running)")).then_some(why)
+        });
+        if why.contains("--candidate") {
+            let command = format!("tamadactl failover main --candidate {survivor}");
+            screen(&hosts, left, "tamadactl why", &["no leader", "Hint:", &command]);
+            hosts.succeeds(left, &format!("{command} --force"));
+        }
+        wait("a commit", || hosts.run(left, "timeout 60 psql -Xc 'create table if not exists back ()'").ok());
+    });
+}
