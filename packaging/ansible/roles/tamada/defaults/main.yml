@@ -11,6 +11,8 @@ tamada_s3_key_secret: ''
 tamada_restart: true
 tamada_prune: false
 tamada_remove: []
+tamada_may_create: true
+tamada_renew: certificates
 tamada_timeout: 600
 tamada_doctor_ignore: []
 

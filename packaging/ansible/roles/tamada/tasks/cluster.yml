@@ -1,26 +1,5 @@
 ---
 # Runs on one database host.
-# A cluster's first directories would create an empty database after the loss of all hosts. One that the operator has
-# written for an installed host stays.
-- name: Delete the installed directories from the control machine
-  ansible.builtin.file:
-    path: '{{ tamada_path }}/{{ item.name }}'
-    state: absent
-  delegate_to: localhost
-  vars:
-    ansible_become: false
-    tamada_certificate: '{{ tamada_path }}/{{ item.name }}/host.crt'
-    tamada_generated: '{{ tamada_path }}/{{ item.name }}/tamada.yml'
-  diff: false
-  loop: '{{ tamada_in_play }}'
-  loop_control: {label: '{{ item.name }}'}
-  when: >-
-    item in tamada_uninstalled
-    or tamada_generated is file and lookup('ansible.builtin.file', tamada_generated) is search('(?m)^bootstrap:')
-    and lookup('ansible.builtin.file', tamada_generated) is not search('begins with a restore|  join: ')
-    or tamada_certificate is file and
-    lookup('ansible.builtin.file', tamada_certificate, rstrip=false) | checksum in hostvars[item.host].tamada_etc.files | map(attribute='checksum')
-
 - name: Wait for the members
   ansible.builtin.import_tasks: members.yml
   vars:
@@ -42,43 +21,17 @@
   delay: '{{ tamada_delay }}'
   when: tamada_awaited | length > 0 and not ansible_check_mode
 
-- name: Remove the hosts in tamada_remove
-  ansible.builtin.include_tasks: remove.yml
-  loop: "{{ tamada_absent | selectattr('name', 'in', tamada_remove) }}"
-  loop_control: {loop_var: tamada_leaving}
-
-- name: Name the hosts that the inventory lacks
-  ansible.builtin.debug:
-    msg: "WARNING: {{ item }} is not in the inventory, and stays in the cluster. To remove it, give -e '{tamada_remove: [{{ item }}]}'."
-  loop: "{{ tamada_absent | map(attribute='name') | difference(tamada_remove) }}"
-
-- name: Set the webhook
-  ansible.builtin.include_tasks: ctl.yml
-  vars:
-    tamada_arguments: [notify, webhook, '-']
-    tamada_input: '{{ tamada_webhook }}'
-  when: tamada_webhook | length > 0
-
-- name: Store the keys for S3
-  ansible.builtin.include_tasks: s3.yml
-  when: tamada_s3_key | length > 0
-
-- name: Apply tamada_file
-  ansible.builtin.include_tasks: ctl.yml
-  vars:
-    tamada_arguments: >-
-      {{ ['apply', '-'] + (['--check'] if ansible_check_mode else []) + (['--restart'] if tamada_restart | bool else [])
-         + (['--prune'] if tamada_prune | bool else []) }}
-    tamada_input: "{{ lookup('ansible.builtin.file', tamada_file) }}"
-  when: tamada_file | length > 0
-
-- name: Register the poolers
-  ansible.builtin.include_tasks: ctl.yml
-  vars:
-    tamada_place: "{{ tamada_application.address | regex_replace('^([^[].*:.*|::.*)$', '[\\1]') }}"
-    tamada_arguments: [pooler, add, '{{ tamada_application.name }}={{ tamada_place }}:{{ tamada_application.pooler_port }}']
-  loop: "{{ tamada_in_play | selectattr('kind', 'eq', 'pooler') }}"
-  loop_control: {loop_var: tamada_application}
+# Only the files that have something to do, so that a run without a change stays short.
+- name: Bring the cluster up to date
+  ansible.builtin.include_tasks: '{{ tamada_step }}.yml'
+  loop: >-
+    {{ ['directories' if tamada_in_play | map(attribute='name') | map('regex_replace', '^', tamada_path ~ '/') | select('directory') | list else '',
+        'absent' if tamada_remove or tamada_in_cluster | reject('in', tamada_names) | list else '',
+        'webhook' if tamada_webhook else '',
+        's3' if tamada_s3_key else '',
+        'apply' if tamada_file else '',
+        'poolers' if 'pooler' in tamada_in_play | map(attribute='kind') else ''] | select }}
+  loop_control: {loop_var: tamada_step}
 
 - name: Read the dynamic configuration
   ansible.builtin.import_tasks: export.yml

@@ -1,6 +1,6 @@
 ---
 # Runs tamadactl with tamada_arguments and tamada_input. Ansible would log the input, so only the reply is shown.
-- name: Run tamadactl {{ tamada_arguments[0] }}
+- name: Run tamadactl {{ tamada_arguments[0] ~ (' (a rolling restart is silent until it ends)' if '--restart' in tamada_arguments else '') }}
   ansible.builtin.command:
     argv: "{{ ['tamadactl'] + tamada_arguments + ['--strict', '--format=json'] }}"
     stdin: '{{ tamada_input | default(omit) }}'
@@ -14,7 +14,7 @@
   ansible.builtin.debug:
     msg: >-
       {{ (tamada_reply.diff | default('') if ansible_diff_mode else '').splitlines() + tamada_reply.messages | default([])
-         + (tamada_reply.error | default('', true)).splitlines() }}
+         + (tamada_reply.error | default('', true) | replace('standard input', tamada_file)).splitlines() }}
   vars:
     tamada_reply: >-
       {{ tamada_ctl.stdout | from_json if tamada_ctl.stdout | default('') is match('{') else

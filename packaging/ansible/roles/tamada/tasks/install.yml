@@ -1,6 +1,15 @@
 ---
+- name: Remove the copy that an interrupted run has left
+  ansible.builtin.file:
+    path: /run/tamada-install
+    state: absent
+
+- name: Update the cluster's directory
+  ansible.builtin.import_tasks: record.yml
+  when: tamada_needs_directory
+
 - name: Write the directories on the control machine
-  when: inventory_hostname == tamada_ctl_host
+  when: inventory_hostname == tamada_ctl_host and tamada_needs_directory
   delegate_to: localhost
   any_errors_fatal: true
   vars:
@@ -15,13 +24,10 @@
         creates: '{{ tamada_path }}/ca/cluster.json'
       register: tamada_created
 
-    # An added or replaced host never creates a database. A directory that exists is from an interrupted run.
+    # A directory that exists is from an interrupted run.
     - name: Write the directories of further hosts
       ansible.builtin.command:
-        argv: >-
-          {{ ['tamada', 'init', 'client'] + tamada_init + item.arguments if item not in tamada_nodes else
-             ['tamada', 'init', 'add'] + tamada_init + item.arguments if item.name not in tamada_recorded else
-             ['tamada', 'init', 'replace'] + tamada_init + [item.name ~ '=' ~ item.address] }}
+        argv: '{{ tamada_writing }}'
       loop: '{{ tamada_uninstalled }}'
       loop_control: {label: '{{ item.name }}'}
       when: >-

@@ -2,24 +2,16 @@
 - name: Compare the inventory, the hosts and the cluster's directory
   ansible.builtin.import_tasks: survey.yml
 
-# In check mode, a new host may lack even the package lists.
-- name: Install the packages
-  ansible.builtin.import_tasks: packages.yml
-  when: tamada_is_installed or not ansible_check_mode
-
-- name: Remove the copy that an interrupted run has left
-  ansible.builtin.file:
-    path: /run/tamada-install
-    state: absent
-
-- name: Install the new hosts
-  ansible.builtin.include_tasks: install.yml
-  when: tamada_uninstalled | length > 0 and not ansible_check_mode
-
-- name: Run the services
-  ansible.builtin.import_tasks: services.yml
-  when: tamada_is_installed or not ansible_check_mode
+# All hosts take the same files, because Ansible runs them in the order in which any host first names them.
+- name: Install and start what is missing
+  ansible.builtin.include_tasks:
+    file: '{{ tamada_step }}.yml'
+    apply: {when: tamada_can_run or tamada_step == 'announce'}
+  loop: "{{ (['announce'] if tamada_uninstalled else []) + ['packages', 'install', 'services'] | select('in', tamada_steps) | list }}"
+  loop_control: {loop_var: tamada_step}
+  vars:
+    tamada_steps: "{{ ansible_play_hosts | map('extract', hostvars, 'tamada_lacks') | flatten }}"
 
 - name: Configure the cluster
   ansible.builtin.include_tasks: cluster.yml
-  when: inventory_hostname == tamada_ctl_host and (tamada_is_installed or not ansible_check_mode)
+  when: inventory_hostname == tamada_ctl_host and tamada_can_run

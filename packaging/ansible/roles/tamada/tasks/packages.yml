@@ -6,7 +6,7 @@
     mode: '0644'
   diff: false
   register: tamada_upload
-  when: tamada_package is search('[.](deb|rpm)$')
+  when: tamada_is_package_file and (tamada_package is file or tamada_package_on_host in tamada_found.missing)
 
 # A mirror that is down must not hold up a change of the configuration.
 - name: Update the package lists
@@ -21,25 +21,22 @@
 # Tamada comes first: its package keeps Debian from creating a cluster of its own.
 - name: Install Tamada
   when: not (ansible_check_mode and tamada_upload is changed)
-  vars:
-    tamada_is_file: '{{ tamada_upload is not skipped }}'
-    tamada_copy: /var/cache/tamada-package/{{ tamada_package | basename }}
   block:
     - name: Install tamada_package with apt
       ansible.builtin.apt:
-        deb: '{{ tamada_copy if tamada_is_file else omit }}'
-        name: '{{ omit if tamada_is_file else tamada_package }}'
+        deb: '{{ tamada_package_on_host if tamada_is_package_file else omit }}'
+        name: '{{ omit if tamada_is_package_file else tamada_package }}'
       when: ansible_facts.os_family == 'Debian'
 
     - name: Install tamada_package with dnf
       ansible.builtin.dnf:
-        name: '{{ tamada_copy if tamada_is_file else tamada_package }}'
+        name: '{{ tamada_package_on_host }}'
         # `make dist` does not sign its packages.
-        disable_gpg_check: '{{ tamada_is_file }}'
+        disable_gpg_check: '{{ tamada_is_package_file }}'
       when: ansible_facts.os_family == 'RedHat'
 
 - name: Install PostgreSQL and pgBackRest, or PgBouncer
   ansible.builtin.package:
-    name: "{{ ['pgbouncer'] if tamada_host.kind == 'pooler' else tamada_postgresql_packages + ['pgbackrest'] + tamada_extra_packages }}"
+    name: '{{ tamada_other_packages }}'
     state: present
-  when: tamada_host.kind in ['database', 'pooler']
+  when: tamada_other_packages | length > 0
