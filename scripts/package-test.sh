@@ -29,10 +29,11 @@ for scenario in day_two adopt_a_server application_host; do
   as_root env SCENARIOS=$scenario scripts/package-test/containers.sh "$dist"
 done
 
-ansible=$cache/ansible-2.19.15-26.11.0
+# The package `ansible` has community.postgresql.
+ansible=$cache/ansible-12.3.0-2.19.15-26.11.0
 if ! [ -x "$ansible/bin/ansible-lint" ]; then
   /usr/bin/python3 -m venv "$ansible"
-  "$ansible/bin/pip" install --quiet ansible-core==2.19.15 ansible-lint==26.11.0
+  "$ansible/bin/pip" install --quiet --no-compile ansible==12.3.0 ansible-core==2.19.15 ansible-lint==26.11.0
 fi
 as_root env SUITE=trixie ANSIBLE_BIN="$ansible/bin" SCENARIOS=with_ansible scripts/package-test/containers.sh "$dist"
 

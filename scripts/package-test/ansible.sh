@@ -3,26 +3,44 @@
 # SUITE=trixie, and Ansible's programs in ANSIBLE_BIN. scenarios.sh sources this after day-two.sh.
 
 . scripts/package-test/control-machine.sh
-ansible_page=docs/start/timescaledb.md
+. scripts/package-test/secrets-directory.sh
+ansible_page=$PWD/docs/start/timescaledb.md
 
 # Every run is verbose, and its output is kept for the search for secrets.
 try_on_control() { # COMMANDS
-  (cd "$control" && ANSIBLE_VERBOSITY=3 ANSIBLE_DIFF_ALWAYS=1 bash -ec "$1") </dev/null 2>&1 |
+  (cd "$HOME" && ANSIBLE_VERBOSITY=3 ANSIBLE_DIFF_ALWAYS=1 bash -ec "$1") </dev/null 2>&1 |
     tee -a "$work/all-output" >"$work/printed"
 }
 
 last_output() { grep -v '^<' "$work/printed" | tail -n 80; }
 on_control() { try_on_control "$1" || fail "\`$1\` failed: $(last_output)"; }
-playbook() { say "ansible-playbook -i inventory.yml tamada.cluster.$*"; }
+playbook() { say "ansible-playbook tamada.cluster.$*"; }
 has_changed() { grep -qE ' : ok=.* changed=[1-9]' "$work/printed"; }
 did_not_change() { if has_changed; then fail "It has changed something: $(grep -E '^(TASK|changed)' "$work/printed" | grep -B 1 ^changed)"; fi; }
 changed_by() { awk -v task=": $1]" '/^TASK/ { found = index($0, task) } found && /^changed/ { printf "%s", $2 }' "$work/printed"; }
 boot_ids() { for host in "$@"; do has_booted "$host" >/dev/null && on "$host" 'cat /proc/sys/kernel/random/boot_id'; done; }
-query() { on_control "$(grep '^export PG' $ansible_page); psql -Atc \"$1\"" && cat "$work/printed"; }
+logins() { grep '^export PG' "$ansible_page"; }
+query() { on_control "$(logins); psql -Atc \"$1\"" && cat "$work/printed"; }
 
-section() { # HEADING
-  [ -n "$(commands_under "$1" $ansible_page)" ] || fail "$ansible_page has no commands under \"$1\"."
-  on_control "$(grep '^export PG' $ansible_page; commands_under "$1" $ansible_page | grep -v '^sudo apt')"
+section() { # HEADING [PAGE]
+  local commands
+  commands=$(commands_under "$1" "${2:-$ansible_page}" | grep -v '^sudo apt')
+  [ -n "$commands" ] || fail "${2:-$ansible_page} has no commands under \"$1\"."
+  on_control "if [ -e app-password.vault ]; then $(logins); fi; set -o pipefail; $commands"
+}
+
+# A second operator, who has the git repository and the Vault password, but not the cluster's directory.
+as_colleague() { # COMMAND…
+  local home=$work/colleague
+  git -C "$control" commit --quiet --all --allow-empty --message Change
+  if ! [ -d "$home" ]; then
+    git clone --quiet "$control" "$home"
+    cp -r "$control"/{.tamada-vault,.ansible,group_vars} "$home"
+  fi
+  git -C "$home" pull --quiet --ff-only
+  HOME=$home "$@"
+  git -C "$home" commit --quiet --all --allow-empty --message Change
+  git -C "$control" pull --quiet --ff-only "$home"
 }
 
 refused() { # TEXT PLAYBOOK ARGUMENT…
@@ -32,8 +50,8 @@ refused() { # TEXT PLAYBOOK ARGUMENT…
 
 changes_nothing() {
   local mode
-  for mode in '' --check; do
-    on_control "$(playbook deploy $mode)"
+  for mode in --check ''; do
+    on_control "unset ANSIBLE_VERBOSITY ANSIBLE_DIFF_ALWAYS; $(playbook deploy $mode)"
     did_not_change
   done
 }
@@ -51,8 +69,12 @@ check_before_the_first_run() {
   on_control 'ansible-galaxy collection verify --offline tamada.cluster'
   on_control "cp -r '$PWD/packaging/ansible' source; cd source; env -u ANSIBLE_VERBOSITY ansible-lint --offline"
   section 'Describe the cluster'
-  on_control "$(playbook deploy --check)"
-  printed 'Install db2 at 10.0.0.2 as database host of the new cluster main.'
+  refused 'tamada_may_create is false' deploy
+  on_control "$(playbook deploy --check -e tamada_may_create=true)"
+  printed 'Install db2 at 10.0.0.2 as database host of the new cluster main. Its database will be empty.'
+  printed 'as witness host of the new cluster main. "'
+  on_control 'sed "s/^ttl: 3/ttl: [3/" cluster.yml >broken.yml'
+  refused "$control/broken.yml: line" deploy -e tamada_may_create=true -e "tamada_file=$control/broken.yml"
   refused 'A new cluster needs all its hosts.' deploy --limit db1
   refused 'has no variable tamada_vip;' deploy -e tamada_vip=10.0.0.10/24
   refused 'tamada_vips must be a list' deploy -e tamada_vips=10.0.0.10/24
@@ -65,13 +87,27 @@ check_before_the_first_run() {
   on_control 'test ! -e .tamada; ssh admin@10.0.0.1 test ! -e /usr/bin/tamada'
 }
 
+# In the difference that the first deploy has printed.
+changed_only_the_readers_lines() {
+  local added removed own
+  added=$(sed -n 's/^ *"+ *\([a-z-].*\)",*$/\1/p' "$work/printed" | sort)
+  removed=$(sed -n 's/^ *"-  *\(.*\)",*$/\1/p; s/^ *"-\([a-z].*\)",*$/\1/p' "$work/printed")
+  own=$(sed -n '/^backup:/,$ b own; /# yours/! d; :own; s/^ *//; s/ *# yours.*//; p' "$control/cluster.yml" | sort)
+  [ "$added" = "$own" ] || fail "The first deploy added: $added"
+  [ "$removed" = '- hostssl all all samenet scram-sha-256' ] || fail "The first deploy removed: $removed"
+}
+
 deploy_in_one_command() {
   section Deploy
   printed 'restored on'
+  changed_only_the_readers_lines
   section 'Create a database'
+  on_control 'ansible-playbook database.yml'
+  did_not_change
   has_own_memory db1 db2
   on_control 'test "$(ls .tamada/main)" = ca'
-  changes_nothing
+  as_colleague changes_nothing
+  [ "$(wc -l <"$work/printed")" -le 100 ] || fail "A run without a change is too long: $(<"$work/printed")"
 }
 
 # As an update of the package does on one host.
@@ -88,24 +124,31 @@ lose_the_extensions_library() {
 edit_the_file() {
   # To override a default is no finding of doctor, which would stop the patching later.
   sql db1 "alter system set maintenance_work_mem = '99MB'" >/dev/null
-  on_control "$(commands_under 'Change a parameter' $ansible_page | head -n 2)"
+  on_control "$(commands_under 'Change a parameter' "$ansible_page" | head -n 2)"
   has_changed || fail "--check reports no change."
   grep -q '"+.*work_mem: 32MB' "$work/printed" || fail "--diff did not show the change."
   [ "$(query 'show work_mem')" = 16MB ] || fail "--check has changed the parameter."
   section 'Change a parameter'
   [ "$(query 'show work_mem')" = 32MB ] || fail "The parameter has not changed."
+  quietly db1 'tamadactl edit-config --force -s synchronous_mode=false'
+  on_control "$(playbook deploy --check)"
+  printed '"+synchronous_mode: quorum'
+  on_control "$(playbook deploy)"
+  expect db1 'tamadactl show-config' 'synchronous_mode: quorum'
   on_control "sed -i 's/work_mem/work_mme/' cluster.yml"
   refused work_mme deploy
   on_control "sed -i 's/work_mme/work_mem/' cluster.yml"
 }
 
 never_a_second_cluster() {
-  on_control 'mv .tamada kept'
+  on_control 'mv .tamada kept; sed -i.kept "/db2:/a\    db3: {ansible_host: 10.0.0.4}" inventory.yml'
   refused 'does not create a second cluster' deploy
   on_control 'test ! -e .tamada; tamada init --name main --output .tamada/main db1=10.0.0.1 db2=10.0.0.2 --witness 10.0.0.3'
   refused 'has another CA' deploy
   # A new machine in place of all hosts.
-  on_control 'rm -r .tamada; mv kept .tamada; sed -i.kept "/db2:/d; /witness:/d; s/10.0.0.1}/10.0.0.4}/" inventory.yml'
+  on_control 'rm -r .tamada; sed "/db2:/d; /witness:/d; s/10.0.0.1}/10.0.0.4}/" inventory.yml.kept >inventory.yml'
+  refused 'tamada_may_create is false' deploy
+  on_control 'mv kept .tamada'
   refused 'no database host of this inventory has it' deploy
   did_not_change
   on_control 'mv inventory.yml.kept inventory.yml'
@@ -115,6 +158,7 @@ mistaken_addresses() {
   on_control 'sed -i.kept "s/10.0.0.1}/10.0.0.4}/" inventory.yml'
   refused 'runs on another machine' deploy
   on_control 'sed "/db1:/s/0.1}/0.2}/; /db2:/s/0.2}/0.1}/" inventory.yml.kept >inventory.yml'
+  refused 'The machine of db1 is installed as db2' deploy
   refused 'has the name that the inventory gives it' patch
   did_not_change
   on_control 'mv inventory.yml.kept inventory.yml'
@@ -133,9 +177,10 @@ lose_ssh_while_patching() {
 
 write_until_stopped() {
   local id
-  eval "$(grep '^export PG' $ansible_page)"
+  cd "$control" || return
+  eval "$(logins)"
   for ((id = 1; ; id++)); do
-    if timeout 5 psql -qc "insert into readings (value) values ($id)" 2>/dev/null; then say $id; fi
+    if timeout 5 psql -qc "insert into readings (value) values ($id)"; then say $id; fi
     sleep 0.2
   done
 }
@@ -144,7 +189,7 @@ patch_under_writes() {
   local writer before order count
   publish_patch 2
   before=$(boot_ids db1 db2 db3)
-  write_until_stopped >"$work/acknowledged" &
+  write_until_stopped >"$work/acknowledged" 2>/dev/null &
   writer=$!
 
   # The doubt arises in the middle of the run: the witness stops when the replica's packages are upgraded.
@@ -158,13 +203,13 @@ patch_under_writes() {
   quietly db3 'systemctl start tamada-witness'
   healthy db1
 
-  quietly db3 'apt install --reinstall ./tamada_*.deb'
+  quietly db3 'apt install --reinstall /var/cache/tamada-package/*.deb'
   expect db1 'tamadactl doctor' 'the voter on witness needs a restart, because an update has replaced tamada'
   on_control "$(playbook patch --check)"
   [ "$(boot_ids db1 db2 db3)" = "$before" ] || fail "--check has rebooted a host."
   expect "$leader" 'dpkg -s patched' 'Version: 1'
   count=$(wc -l <"$work/acknowledged")
-  section 'Patch the hosts'
+  as_colleague section 'Patch the hosts'
   [ "$(changed_by 'Switch over')" = "[$leader]" ] || fail "The leader did not switch over."
   kill "$writer"
   order=$(changed_by Reboot)
@@ -180,24 +225,36 @@ patch_under_writes() {
 # Kills the playbook and its children as soon as the command succeeds.
 interrupt_deploy() { # COMMAND…
   local group
-  (cd "$control" && exec setsid bash -c "$(playbook deploy)") </dev/null >/dev/null 2>&1 &
+  (cd "$HOME" && exec setsid bash -c "$(playbook deploy)") </dev/null >/dev/null 2>&1 &
   group=$!
   await "the playbook is under way" "$@"
   kill -TERM -- "-$group"
   wait "$group" || true
 }
 
-add_hosts_with_an_interruption() {
-  on_control "sed -i '/db2:/a\\    db3: {ansible_host: 10.0.0.4}' inventory.yml
-    sed -i '/hostssl/a\\    - hostssl all tamada_pooler_app1 10.0.0.5/32 scram-sha-256' cluster.yml
-    echo 'tamada_applications: {hosts: {app1: {ansible_host: 10.0.0.5, tamada_pooler_port: 6432}}}' >>inventory.yml"
+add_a_member_with_an_interruption() {
+  section 'Share it through git' "$secrets_page"
+  on_control "cp -r '$control/tamada-release' .; sed -i '/db2:/a\\    db3: {ansible_host: 10.0.0.4}' inventory.yml"
   refused 'With --limit, include' deploy --limit db3
   interrupt_deploy test -e "$work/db4/root/etc/tamada/tamada.yml"
   on_control "$(playbook deploy)"
-  quietly app1 'apt install postgresql-client-17'
+}
+
+pooler_works() {
+  quietly app1 "PGUSER=app PGPASSWORD=$(cd "$control" && ansible-vault view app-password.vault) PGSSLMODE=verify-full \
+    PGSSLROOTCERT=/etc/tamada/ca.crt psql -h localhost -p 6432 -c 'table readings' metrics"
+}
+
+# The second operator's copy of the directory lacks the first one's host.
+add_hosts_in_turn() {
+  as_colleague add_a_member_with_an_interruption
+  on_control "sed -i '/hostssl metrics/a\\    - hostssl all tamada_pooler_app1 10.0.0.5/32 scram-sha-256' cluster.yml
+    echo 'tamada_applications: {hosts: {app1: {ansible_host: 10.0.0.5, tamada_pooler_port: 6432}}}' >>inventory.yml
+    $(playbook deploy); test \$(ls .tamada/main) = ca"
+  quietly app1 'apt install postgresql-client-17; grep 10.0.0.4 /etc/tamada/router.yml'
   settle db1 2
   has_own_memory db4
-  quietly app1 "$(grep '^export PG' $ansible_page); PGSSLROOTCERT=/etc/tamada/ca.crt psql -h localhost -p 6432 -c 'table readings'"
+  pooler_works
   expect db1 'tamadactl pooler list' app1
 }
 
@@ -249,7 +306,7 @@ remove_only_when_told() {
 
 no_secret_was_shown() {
   local secret secrets
-  secrets=$(jq -er '.secrets[]' "$control/.tamada/main/ca/cluster.json")
+  secrets=$(jq -er '.secrets[]' "$control/.tamada/main/ca/cluster.json" "$work/colleague/.tamada/main/ca/cluster.json")
   for secret in never-shown 'PRIVATE KEY' $secrets; do
     if grep -m 1 -F -- "$secret" "$work/all-output"; then fail "Ansible has printed a secret."; fi
   done
@@ -259,7 +316,8 @@ no_secret_was_shown() {
 # Another cluster, on the host that is free now.
 interrupt_a_first_run() {
   quietly app1 'tamada init uninstall'
-  on_control "rm group_vars/all.yml; sed -i '/db2:/d; /witness:/d; s/10.0.0.4}/10.0.0.5}/; s/tamada_vips.*/tamada_cluster: other/' inventory.yml"
+  on_control "rm group_vars/all.yml; sed -i '/db2:/d; /witness:/d; s/10.0.0.4}/10.0.0.5}/; s/tamada_vips.*/tamada_cluster: other/
+    /tamada_may_create/d' inventory.yml; sed -i 's/stanza: main/stanza: other/' cluster.yml"
   interrupt_deploy test -e "$control/.tamada/other/ca/cluster.json"
   interrupt_deploy on app1 'systemctl is-active tamada'
   on_control "$(playbook deploy); test \$(ls .tamada/other) = ca"
@@ -272,9 +330,10 @@ with_ansible() {
   mkdir -p "$work/control/group_vars"
   say 'tamada_doctor_ignore: [disk-space-low, disk-inodes-low]' |
     tee "$work/control/group_vars"/tamada_{databases,witnesses}.yml >/dev/null
-  for step in fresh_hosts check_before_the_first_run deploy_in_one_command lose_the_extensions_library \
-    edit_the_file never_a_second_cluster mistaken_addresses lose_ssh_while_patching patch_under_writes add_hosts_with_an_interruption replace_a_lost_host \
-    secrets_and_host_settings remove_only_when_told no_secret_was_shown interrupt_a_first_run; do
+  for step in ${ANSIBLE_STEPS:-fresh_hosts check_before_the_first_run deploy_in_one_command lose_the_extensions_library \
+    edit_the_file never_a_second_cluster mistaken_addresses lose_ssh_while_patching patch_under_writes add_hosts_in_turn \
+    rebuild_the_directory recover_from_a_theft replace_a_lost_host secrets_and_host_settings remove_only_when_told \
+    no_secret_was_shown interrupt_a_first_run}; do
     say "[$SECONDS s]   ${step//_/ }"
     "$step"
   done

@@ -13,7 +13,7 @@ hosts=(db1 db2 db3)
 suite=${SUITE:-bookworm}
 debian=$cache/$suite
 packages=(postgresql patroni pgbouncer vip-manager rpm needrestart)
-if [ "$suite" = trixie ]; then packages=(postgresql-17{,-timescaledb} pgb{ackrest,ouncer} openssh-server python3-apt xz-utils); fi
+if [ "$suite" = trixie ]; then packages=(postgresql-17{,-timescaledb} pgb{ackrest,ouncer} openssh-server python3-{apt,psycopg2} xz-utils); fi
 downloads=$cache/$suite-packages-$(cksum <<<"${packages[*]}" | cut -d ' ' -f 1)
 
 prepare_layers() {

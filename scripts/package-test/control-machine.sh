@@ -3,18 +3,19 @@
 
 prepare_control_machine() {
   control=$work/control
-  mkdir -p "$control/bin" "$work/repository"
+  mkdir -p "$control"/{bin,tamada-release} "$work/repository"
   install -d -m 1777 "$work/backup"
   ip address add 10.0.0.254/24 dev bridge
-  cp "$dist"/{tamada_*.deb,ansible-*.tar.gz} "$control"
-  dpkg-deb --extract "$control"/tamada_*.deb "$work/unpacked"
+  cp "$dist"/{tamada_*.deb,ansible-*.tar.gz} "$control/tamada-release"
+  dpkg-deb --extract "$dist"/tamada_*.deb "$work/unpacked"
   ssh-keygen -q -t ed25519 -N '' -f "$control/key"
-  printf '%s\n' "IdentityFile $control/key" 'IdentityAgent none' 'StrictHostKeyChecking no' 'UserKnownHostsFile /dev/null' \
-    'LogLevel error' 'ServerAliveInterval 5' >"$control/ssh_config"
+  printf '%s\n' "IdentityFile $control/key" 'IdentityAgent none' 'StrictHostKeyChecking yes' \
+    "UserKnownHostsFile $control/known_hosts" 'LogLevel error' 'ServerAliveInterval 5' >"$control/ssh_config"
   printf '#!/bin/sh\nexec /usr/bin/ssh -F %s "$@"\n' "$control/ssh_config" >"$control/bin/ssh"
   chmod +x "$control/bin/ssh"
   export HOME=$control LC_ALL=C.UTF-8 PYTHONWARNINGS=ignore ANSIBLE_SSH_COMMON_ARGS="-F $control/ssh_config" \
-    PATH=$control/bin:$work/unpacked/usr/bin:$ANSIBLE_BIN:$PATH
+    PATH=$control/bin:$work/unpacked/usr/bin:$ANSIBLE_BIN:$PATH PAGER=cat
+  export GIT_{AUTHOR,COMMITTER}_NAME=admin GIT_{AUTHOR,COMMITTER}_EMAIL=admin@example.com
   cp "$downloads"/upper/var/cache/apt/archives/{postgresql,pgb}*.deb "$work/repository"
   publish_patch 1
 }
@@ -39,4 +40,6 @@ offer_ssh() { # HOST
     dpkg -i /mnt/repository/patched.deb; echo '127.0.1.1 $1' >>/etc/hosts
     useradd --create-home admin; echo 'admin ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/admin
     mkdir ~admin/.ssh; echo '$(<"$control/key.pub")' >~admin/.ssh/authorized_keys"
+  # The tutorial's first login.
+  await "$1 accepts SSH" ssh -o StrictHostKeyChecking=accept-new "admin@$(on "$1" 'hostname -I' | cut -d ' ' -f 1)" true
 }
