@@ -1,5 +1,6 @@
 # Prometheus alert rules for Tamada. TamadaAgentDown expects the scrape job to be named "tamada".
 # After a change, run: promtool test rules alerts.test.yml
+# zabbix-template.yaml has the same alerts, so change it too.
 groups:
   - name: tamada
     rules:

@@ -52,7 +52,7 @@ stage_common() { # DIR
   "$DIST_MANPAGES_BINARY" "$share"
   gzip -9n "$share"/man/man1/*
   install -D -m 644 -t "$share/tamada" crates/tamada-api/openapi.yaml packaging/{cluster.schema.json,needrestart.conf}
-  install -D -m 644 -t "$share/tamada/monitoring" monitoring/{alerts.yml,grafana-dashboard.json}
+  install -D -m 644 -t "$share/tamada/monitoring" monitoring/{alerts.yml,grafana-dashboard.json,zabbix-template.yaml}
   install -D -m 755 -t "$share/tamada/vip" packaging/vip/*
   install -D -m 644 -t "$doc/examples" packaging/tamada.sample.yml packaging/systemd/vip.conf
   install -m 644 CHANGELOG.md "$doc"
