@@ -1,4 +1,5 @@
-//! Checks the metrics, the alert rules and the Grafana dashboard, with `promtool` and against running members.
+//! Checks the metrics, the alert rules and the Grafana dashboard, with `promtool` and against running members, and
+//! that the Zabbix template follows the rules.
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -14,6 +15,7 @@ use crate::cluster::{TestCluster, wait};
 const ALERTS: &str = include_str!("../../../../../monitoring/alerts.yml");
 const ALERT_TESTS: &str = include_str!("../../../../../monitoring/alerts.test.yml");
 const GRAFANA: &str = include_str!("../../../../../monitoring/grafana-dashboard.json");
+const ZABBIX: &str = include_str!("../../../../../monitoring/zabbix-template.yaml");
 const REFERENCE: &str = include_str!("../../../../../docs/reference/metrics.md");
 
 /// The metrics of parts that the test's cluster does not configure.
@@ -126,4 +128,60 @@ fn the_alerts_have_the_thresholds_of_doctor() {
         let rule = ALERTS.split("- alert: ").find(|rule| rule.lines().next() == Some(alert)).expect(alert);
         assert!(rule.contains(&threshold), "{threshold}: {rule}");
     }
+}
+
+/// The value of a key that takes one line of YAML, without its quotes.
+fn field<'a>(text: &'a str, key: &str) -> Option<&'a str> {
+    let value = text.lines().find_map(|line| line.trim().strip_prefix(key)?.strip_prefix(": "))?;
+    Some(value.trim_matches(['"', '\'']))
+}
+
+fn with_zabbix_macros(annotation: &str) -> String {
+    let mut parts = annotation.split("{{ ");
+    let mut text = parts.next().unwrap_or_default().to_owned();
+    for (variable, rest) in parts.filter_map(|part| part.split_once(" }}")) {
+        text += &match variable.strip_prefix("$labels.") {
+            Some(label) => format!("{{#{}}}{rest}", label.to_uppercase()),
+            None => format!("{{ITEM.VALUE}}{rest}"),
+        };
+    }
+    text
+}
+
+/// `make package-test` lets each trigger fire in a real Zabbix.
+#[test]
+fn the_zabbix_template_has_the_same_alerts() {
+    let triggers: Vec<&str> = ZABBIX.split("# Prometheus: ").skip(1).collect();
+    let rules: Vec<&str> = ALERTS.split("- alert: ").skip(1).collect();
+    assert_eq!(ZABBIX.matches("- tag: alert").count(), rules.len(), "each alert has one trigger");
+    for rule in rules {
+        let alert = rule.lines().next().expect("a name");
+        let trigger = triggers.iter().find(|trigger| field(trigger, "value") == Some(alert));
+        let trigger = trigger.unwrap_or_else(|| panic!("{alert} has no trigger"));
+        let (trigger, _) = trigger.split_once("tags:").expect("a trigger ends with its tags");
+
+        let words = rule.split_whitespace().skip_while(|word| *word != "expr:").skip(1).filter(|word| *word != ">-");
+        let words: Vec<&str> = words.take_while(|word| !["for:", "labels:", "annotations:"].contains(word)).collect();
+        let expression = words.join(" ");
+        assert_eq!(trigger.lines().next(), Some(expression.as_str()), "change the trigger of {alert}, and its comment");
+
+        let windows = trigger.split("],").skip(1).filter_map(|rest| rest.split([',', ')']).next());
+        let windows: BTreeSet<&str> = windows.map(|window| window.trim_start_matches("#1:now-")).collect();
+        assert_eq!(windows, BTreeSet::from_iter(field(rule, "for")), "the duration of {alert}");
+
+        // The severity of `TamadaCondition` is the event's, which the discovery's overrides set.
+        let priority = match field(rule, "labels") {
+            Some("{severity: critical}") => "HIGH",
+            Some("{severity: info}") => "INFO",
+            _ => "WARNING",
+        };
+        assert_eq!(field(trigger, "priority"), Some(priority), "{alert}");
+        for (annotation, key) in [("summary", "name"), ("description", "description")] {
+            assert_eq!(field(trigger, key), field(rule, annotation).map(with_zabbix_macros).as_deref(), "{alert}");
+        }
+    }
+
+    // `check_metrics` finds each metric of the rules on a member.
+    let code: Vec<&str> = ZABBIX.lines().filter(|line| !line.trim().starts_with('#')).collect();
+    assert_eq!(metric_names(&code.join("\n")), metric_names(ALERTS));
 }
