@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # What `make package-test` runs: lints the packages, and then uses them on three Debian 12 containers with a real
-# systemd, starting with the README's commands, and through Ansible on Debian 13. Then it builds the container image
-# and runs the Compose example. It needs root. DIST_DIR names ready packages to test.
+# systemd, starting with the README's commands, and through Ansible and with Zabbix on Debian 13. Then it builds the
+# container image and runs the Compose example. It needs root. DIST_DIR names ready packages to test.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/lib.sh
@@ -36,6 +36,7 @@ if ! [ -x "$ansible/bin/ansible-lint" ]; then
   "$ansible/bin/pip" install --quiet --no-compile ansible==12.3.0 ansible-core==2.19.15 ansible-lint==26.11.0
 fi
 as_root env SUITE=trixie ANSIBLE_BIN="$ansible/bin" SCENARIOS=with_ansible scripts/package-test/containers.sh "$dist"
+as_root env SUITE=trixie SCENARIOS=with_zabbix scripts/package-test/containers.sh "$dist"
 
 if conda_program >/dev/null; then
   for scenario in backups_and_a_major_upgrade drills_and_disasters; do

@@ -14,6 +14,10 @@ suite=${SUITE:-bookworm}
 debian=$cache/$suite
 packages=(postgresql patroni pgbouncer vip-manager rpm needrestart)
 if [ "$suite" = trixie ]; then packages=(postgresql-17{,-timescaledb} pgb{ackrest,ouncer} openssh-server python3-{apt,psycopg2} xz-utils); fi
+# With php-cgi, the frontend needs no Apache.
+if [ "${SCENARIOS:-}" = with_zabbix ]; then
+  packages=(postgresql-17 pgbackrest zabbix-{server-pgsql,frontend-php} php-{cgi,cli,pgsql} python3 curl)
+fi
 downloads=$cache/$suite-packages-$(cksum <<<"${packages[*]}" | cut -d ' ' -f 1)
 
 prepare_layers() {
@@ -43,7 +47,7 @@ echo force-unsafe-io >/etc/dpkg/dpkg.cfg.d/unsafe-io
 echo 'APT::Install-Recommends false; APT::Get::Assume-Yes true;' >/etc/apt/apt.conf.d/unattended
 apt-get update </dev/null
 apt-get install "$@" </dev/null
-apt-get purge 'postgresql*' pgbackrest patroni pgbouncer vip-manager needrestart </dev/null
+apt-get purge 'postgresql*' pgbackrest patroni pgbouncer vip-manager needrestart 'zabbix*' </dev/null
 rm -rf /usr/sbin/policy-rc.d /var/{lib,log}/postgresql /etc/postgresql*
 userdel postgres
 echo '127.0.0.1 localhost' >/etc/hosts

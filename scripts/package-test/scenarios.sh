@@ -313,6 +313,7 @@ replace_vip_manager() {
 . scripts/package-test/backups.sh
 . scripts/package-test/restores.sh
 . scripts/package-test/application-host.sh
+. scripts/package-test/zabbix.sh
 . scripts/package-test/ansible.sh
 
 scenarios=(follow_the_readme check_installed_files survive_autoremove run_the_demo survive_a_power_failure
