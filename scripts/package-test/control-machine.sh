@@ -12,7 +12,9 @@ prepare_control_machine() {
   printf '%s\n' "IdentityFile $control/key" 'IdentityAgent none' 'StrictHostKeyChecking yes' \
     "UserKnownHostsFile $control/known_hosts" 'LogLevel error' 'ServerAliveInterval 5' >"$control/ssh_config"
   printf '#!/bin/sh\nexec /usr/bin/ssh -F %s "$@"\n' "$control/ssh_config" >"$control/bin/ssh"
-  chmod +x "$control/bin/ssh"
+  # The test makes Ansible verbose, which would mix a banner into a secret.
+  printf '#!/bin/sh\nexec env -u ANSIBLE_VERBOSITY %s/ansible-vault "$@"\n' "$ANSIBLE_BIN" >"$control/bin/ansible-vault"
+  chmod +x "$control"/bin/*
   export HOME=$control LC_ALL=C.UTF-8 PYTHONWARNINGS=ignore ANSIBLE_SSH_COMMON_ARGS="-F $control/ssh_config" \
     PATH=$control/bin:$work/unpacked/usr/bin:$ANSIBLE_BIN:$PATH PAGER=cat
   export GIT_{AUTHOR,COMMITTER}_NAME=admin GIT_{AUTHOR,COMMITTER}_EMAIL=admin@example.com

@@ -29,7 +29,7 @@ rebuild_the_directory() {
   healthy db1
 }
 
-# Prints which of the secrets in db1's directory `stolen` are accepted, each together with the present other ones.
+# Prints which of the secrets in `stolen` on db1 and app1 are accepted, each together with the present other ones.
 tried_logins() {
   on db1 'tried() { if "${@:2}" >/dev/null 2>&1; then printf "%s " "$1"; fi; }
     with() { sed "$1" /etc/tamada/tamada.yml >mixed.yml; tamadactl -c mixed.yml "${@:2}"; }
@@ -40,22 +40,30 @@ tried_logins() {
     tried superuser psql -c select "$server user=postgres password=$(<stolen/superuser)"
     tried replication psql -c select "$server user=replicator password=$(<stolen/replication)"
     tried restapi with "/^secrets:/,/^$/d; s|admin, password: .*|admin, password: $(<stolen/restapi)}|" reload main db1 --force --strict'
+  if on app1 'PGPASSWORD=$(<stolen) psql -h localhost -U tamada_pooler_app1 -c select postgres' >/dev/null 2>&1; then say pooler; fi
+}
+
+copy_the_secrets() {
+  quietly db1 'rm -rf stolen; cp -r /etc/tamada stolen
+    for name in superuser replication restapi; do tamadactl password show $name >stolen/$name; done'
+  quietly app1 "grep tamada_pooler_app1 /etc/tamada/pgbouncer.users | cut -d '\"' -f 4 >stolen"
+  [ "$(tried_logins)" = 'certificate store superuser replication restapi pooler' ] || fail "Of the present secrets, only these work: $(tried_logins)"
 }
 
 recover_from_a_theft() {
   local before
   settle db1 2
   before="$leader $(timeline) $(server_starts)"
-  # Only the cluster's own secrets have this password.
-  quietly db1 'tamadactl password rotate replication; cp -r /etc/tamada stolen
-    for name in superuser replication restapi; do tamadactl password show $name >stolen/$name; done'
-  tried_logins >"$work/logins"
-  [ "$(<"$work/logins")" = "certificate store superuser replication restapi " ] || fail "Before the theft, only these work: $(<"$work/logins")"
+  # No file has this password.
+  quietly db1 'tamadactl password rotate replication'
+  copy_the_secrets
   section 'After a theft' "$secrets_page"
+  cp "$control/.tamada-vault" "$work/colleague"
   settle db1 2
   [ "$leader $(timeline) $(server_starts)" = "$before" ] || fail "There was a failover, or PostgreSQL restarted."
   [ -z "$(tried_logins)" ] || fail "These stolen secrets still work: $(tried_logins)"
-  quietly db1 '! grep -Ff <(sed -n "s/^  \(restapi_\)\?key: .\([0-9a-zA-Z]*\).$/\2/p" stolen/tamada.yml) /etc/tamada/tamada.yml'
+  quietly db1 'grep -A 2 ^secrets: stolen/tamada.yml | grep key: >keys; [ $(wc -l <keys) = 2 ]; ! grep -Ff keys /etc/tamada/tamada.yml'
+  copy_the_secrets
   query 'select count(*) from readings' >/dev/null
   pooler_works
   healthy db1

@@ -17,6 +17,7 @@ use crate::cluster::{Cluster, Host, Role};
 use crate::host::Address;
 
 const DAY: u64 = 24 * 60 * 60;
+pub const AUTHORITY_NAME: &str = "Tamada cluster CA";
 const AUTHORITY_YEARS: u64 = 30;
 pub const HOST_YEARS: u64 = 5;
 
@@ -104,7 +105,7 @@ fn loopback_besides(own: &Address) -> impl Iterator<Item = Address> {
 }
 
 fn authority_params(cluster: &str) -> CertificateParams {
-    let mut params = params(cluster, "Tamada cluster CA", AUTHORITY_YEARS);
+    let mut params = params(cluster, AUTHORITY_NAME, AUTHORITY_YEARS);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params

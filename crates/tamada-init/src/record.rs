@@ -10,7 +10,7 @@ use crate::authority::{Authority, Identity};
 use crate::cli;
 use crate::cluster::{Cluster, ClusterError, Host, Options, Role};
 use crate::error::Error;
-use crate::files::{Batch, PRIVATE, PUBLIC, read, read_if_present};
+use crate::files::{Batch, PRIVATE, PUBLIC, read};
 use crate::host::{self, HostArgument};
 use crate::render::CA_CERTIFICATE;
 use crate::secrets_key::{derived_key, derived_restapi_key};
@@ -18,9 +18,6 @@ use crate::system::random_text;
 
 pub const AUTHORITY_DIR: &str = "ca";
 const KEY: &str = "ca.key";
-/// After `tamada init recover`, the CA that the cluster is leaving. The file is renamed when the hosts stop trusting it.
-const FORMER: &str = "former.crt";
-pub const RETIRED: &str = "retired.crt";
 pub const DESCRIPTION: &str = "cluster.json";
 /// The key of [`DESCRIPTION`] with the present hosts, once `add` or `replace` has run.
 const HOSTS: &str = "hosts";
@@ -79,14 +76,34 @@ impl Secrets {
     }
 }
 
+/// What the hosts are to think of a former CA. The name of its file says so.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Former {
+    Trusted,
+    Retired,
+    /// It is retired together with the next certificates, and not in a step of its own.
+    Stolen,
+}
+
+impl Former {
+    const ALL: [Self; 3] = [Self::Trusted, Self::Retired, Self::Stolen];
+
+    pub fn file(self) -> &'static str {
+        match self {
+            Self::Trusted => "former.crt",
+            Self::Retired => "retired.crt",
+            Self::Stolen => "stolen.crt",
+        }
+    }
+}
+
 pub struct Record {
     directory: PathBuf,
     pub options: Options,
     pub secrets: Secrets,
     pub authority: Authority,
-    /// The texts of [`FORMER`] and [`RETIRED`], or nothing.
-    pub former: String,
-    pub retired: String,
+    /// After `tamada init recover`: the CAs that the cluster is leaving or has left, in PEM.
+    pub former: Option<(Former, String)>,
     pub applications: Vec<Application>,
     hosts: Option<Vec<Host>>,
     /// The hosts in each of the files [`ADDED`].
@@ -101,8 +118,7 @@ impl Record {
             options,
             secrets,
             authority,
-            former: String::new(),
-            retired: String::new(),
+            former: None,
             applications: Vec::new(),
             hosts: None,
             additions: Vec::new(),
@@ -133,18 +149,10 @@ impl Record {
         let (certificate, key) = (read(&directory.join(CA_CERTIFICATE))?, read(&directory.join(KEY))?);
         let authority = Authority::open(&options.name, Identity { certificate, key });
         let authority = authority.map_err(|_| damaged(directory.join(KEY)))?;
-        let (former, retired) = (read_if_present(&directory.join(FORMER))?, read_if_present(&directory.join(RETIRED))?);
-        let mut record = Self {
-            directory,
-            options,
-            secrets,
-            authority,
-            former,
-            retired,
-            applications,
-            hosts,
-            additions: Vec::new(),
-        };
+        let state = Former::ALL.into_iter().find(|state| directory.join(state.file()).exists());
+        let former = state.map(|state| read(&directory.join(state.file())).map(|text| (state, text))).transpose()?;
+        let mut record =
+            Self { directory, options, secrets, authority, former, applications, hosts, additions: Vec::new() };
         while record.next_addition().exists() {
             let path = record.next_addition();
             let hosts = read(&path)?.lines().map(str::parse).collect::<Result<_, _>>();
@@ -198,35 +206,28 @@ impl Record {
     pub fn write_authority(&self, batch: &mut Batch) {
         batch.private_directory(&self.directory);
         batch.file(self.directory.join(KEY), self.authority.key(), PRIVATE);
-        for (name, text) in
-            [(CA_CERTIFICATE, &self.authority.certificate), (FORMER, &self.former), (RETIRED, &self.retired)]
-        {
-            if !text.is_empty() {
-                batch.file(self.directory.join(name), text.clone(), PUBLIC);
-            }
+        batch.file(self.directory.join(CA_CERTIFICATE), self.authority.certificate.clone(), PUBLIC);
+        if let Some((state, text)) = &self.former {
+            batch.file(self.directory.join(state.file()), text.clone(), PUBLIC);
         }
     }
 
-    pub fn has_changed_authority(&self) -> bool {
-        !self.former.is_empty() || !self.retired.is_empty()
-    }
-
-    /// Plans a host's `directory`, with the CAs that the host is to trust, and the one that it must not.
+    /// Plans a host's `directory`, with the CAs that the host is to trust, and those that it must not.
     pub fn write_trust(&self, directory: &Path, batch: &mut Batch) {
         batch.private_directory(directory);
-        batch.file(directory.join(CA_CERTIFICATE), self.authority.certificate.clone() + &self.former, PUBLIC);
-        if !self.retired.is_empty() {
-            batch.file(directory.join(RETIRED), self.retired.clone(), PUBLIC);
+        let mut trusted = self.authority.certificate.clone();
+        match &self.former {
+            Some((Former::Trusted, text)) => trusted += text,
+            Some((Former::Stolen, text)) => batch.file(directory.join(Former::Retired.file()), text.clone(), PUBLIC),
+            Some((Former::Retired, _)) | None => {}
         }
+        batch.file(directory.join(CA_CERTIFICATE), trusted, PUBLIC);
     }
 
-    pub fn retire_former(&mut self) -> Result<(), Error> {
-        if !self.former.is_empty() {
-            let path = self.directory.join(FORMER);
-            std::fs::rename(&path, self.directory.join(RETIRED)).map_err(Error::io("rename", &path))?;
-            self.retired = std::mem::take(&mut self.former);
-        }
-        Ok(())
+    /// Hosts that are added from now on do not trust the former CA.
+    pub fn retire_former(&self) -> Result<(), Error> {
+        let [from, to] = [Former::Trusted, Former::Retired].map(|state| self.directory.join(state.file()));
+        if from.exists() { std::fs::rename(&from, to).map_err(Error::io("rename", &from)) } else { Ok(()) }
     }
 
     /// Plans a description in place of the former cluster's. It lists the hosts, so the files [`ADDED`] have no effect.

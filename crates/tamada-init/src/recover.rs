@@ -17,14 +17,14 @@ use tamada_net::tls::Certificate;
 
 use crate::adopt::{Adopted, ROLES};
 use crate::application::Application;
-use crate::authority::pem_blocks;
+use crate::authority::{AUTHORITY_NAME, pem_blocks};
 use crate::backups::Backups;
 use crate::cluster::{Cluster, Host, Options, Role, default_name};
 use crate::error::Error;
 use crate::files::{Batch, read};
 use crate::host::{Address, HostArgument, SyntaxError};
 use crate::install::{HostError, address, setting, vips};
-use crate::record::{AUTHORITY_DIR, Record, Secrets};
+use crate::record::{AUTHORITY_DIR, Former, Record, Secrets};
 use crate::render::{CA_CERTIFICATE, CERTIFICATE, MEMBER_FILE};
 use crate::script::Script;
 use crate::sites::Placement;
@@ -69,10 +69,10 @@ pub fn run(directory: &Path, config_dir: &Path, is_stolen: bool, script: &mut Sc
     let options = options(&local, &checked, &survey.named, &hosts)?;
     let cluster = Cluster::with_applications(options, hosts, poolers(&survey.named)?)?;
 
-    let (former, others) = authorities(config_dir)?;
+    let (former, others) = authorities(config_dir, is_stolen)?;
     let mut record = Record::generate(directory, cluster.options.clone())?;
     record.secrets = secrets;
-    *(if is_stolen { &mut record.retired } else { &mut record.former }) = former;
+    record.former = Some((if is_stolen { Former::Stolen } else { Former::Trusted }, former));
     let mut batch = Batch::default();
     batch.private_directory(directory);
     record.write_authority(&mut batch);
@@ -231,12 +231,16 @@ fn options(
     })
 }
 
-/// The CA of this host's certificate, and how many others the host trusts. Those may be a source cluster's, or a company's.
-fn authorities(config_dir: &Path) -> Result<(String, usize), Error> {
+/// The CAs to leave, and how many others the host trusts. Those may be a company's, or a source cluster's. After a theft,
+/// every CA from `tamada init` goes, because the thief may have the one to which the cluster was moving.
+fn authorities(config_dir: &Path, is_stolen: bool) -> Result<(String, usize), Error> {
     let (path, own) = (config_dir.join(CA_CERTIFICATE), Certificate::all_in(&read(&config_dir.join(CERTIFICATE))?));
     let trusted = read(&path)?;
-    let (signers, others): (Vec<_>, Vec<_>) =
-        pem_blocks(&trusted).partition(|(_, authority)| own.iter().any(|own| own.is_signed_by(authority)));
-    let (text, _) = signers.first().ok_or(Error::Unexpected { path, expected: "the CA of this host's certificate" })?;
-    Ok((format!("{}\n", text.trim()), others.len()))
+    let (former, others): (Vec<_>, Vec<_>) = pem_blocks(&trusted).partition(|(_, authority)| {
+        own.iter().any(|own| own.is_signed_by(authority)) || is_stolen && authority.common_name() == AUTHORITY_NAME
+    });
+    if former.is_empty() {
+        return Err(Error::Unexpected { path, expected: "the CA of this host's certificate" });
+    }
+    Ok((former.iter().map(|(text, _)| format!("{}\n", text.trim())).collect(), others.len()))
 }

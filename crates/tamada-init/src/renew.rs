@@ -7,9 +7,10 @@ use serde_json::json;
 use crate::authority::HOST_YEARS;
 use crate::cluster::{Host, Role};
 use crate::error::Error;
-use crate::files::{Batch, PRIVATE};
+use crate::files::{Batch, PRIVATE, PUBLIC};
 use crate::generate::write_identity;
-use crate::record::{Record, Secrets};
+use crate::record::{Former, Record, Secrets};
+use crate::render::CA_CERTIFICATE;
 use crate::script::{Script, up_to_date};
 
 /// The secrets that replace a host's own when it retires a CA.
@@ -24,11 +25,15 @@ pub enum Step {
 }
 
 pub fn run(directory: &Path, step: Step, output: Option<PathBuf>, script: &mut Script) -> Result<String, Error> {
-    let (mut record, _lock) = Record::lock(directory)?;
-    let cluster = record.cluster()?;
-    if step != Step::Certificates && !record.has_changed_authority() {
-        let expected = "from `tamada init recover`, so the cluster has no other CA to move from";
-        return Err(Error::Unexpected { path: directory.to_owned(), expected });
+    let (record, _lock) = Record::lock(directory)?;
+    let (cluster, state) = (record.cluster()?, record.former.as_ref().map(|(state, _)| *state));
+    let unexpected = |expected| Err(Error::Unexpected { path: directory.to_owned(), expected });
+    match (step, state) {
+        (Step::Certificates, _) | (_, Some(Former::Trusted | Former::Retired)) => {}
+        (_, None) => return unexpected("from `tamada init recover`, so the cluster has no other CA to move from"),
+        (_, Some(Former::Stolen)) => {
+            return unexpected("for steps: after a theft, one plain renewal replaces everything");
+        }
     }
     let (suffix, content) = match step {
         Step::Trust => ("trusted", "the new CA beside the former one".to_owned()),
@@ -36,28 +41,23 @@ pub fn run(directory: &Path, step: Step, output: Option<PathBuf>, script: &mut S
         Step::Retire => ("retired", "the new CA in place of the former one".to_owned()),
     };
     let output = output.unwrap_or_else(|| PathBuf::from(format!("{}-{suffix}", cluster.options.name)));
-    if step == Step::Retire {
-        record.retire_former()?;
-    }
     let mut batch = Batch::default();
     batch.private_directory(&output);
     for host in &cluster.hosts {
         let own = output.join(&host.name);
+        write_authorities(&record, step, &own, &mut batch);
         if step == Step::Certificates {
             write_identity(&cluster, host, &record, &own, &mut batch)?;
         }
-        if step == Step::Certificates && !record.retired.is_empty() {
+        if state == Some(Former::Stolen) {
             batch.file(own.join(SECRETS_FILE), secrets_for(host, &record.secrets), PRIVATE);
-        }
-        if record.has_changed_authority() {
-            record.write_trust(&own, &mut batch);
         }
     }
     for application in &record.applications {
         if step == Step::Certificates && application.has_pooler() {
             application.write(&cluster, &record, &output, &mut batch)?;
-        } else if record.has_changed_authority() {
-            record.write_trust(&output.join(&application.name), &mut batch);
+        } else {
+            write_authorities(&record, step, &output.join(&application.name), &mut batch);
         }
     }
     if script.finds_written(&batch, &record.authority.certificate) {
@@ -65,12 +65,28 @@ pub fn run(directory: &Path, step: Step, output: Option<PathBuf>, script: &mut S
     }
     batch.create("choose another directory with --output.")?;
     script.has_changed = true;
+    if step == Step::Retire {
+        record.retire_former()?;
+    }
     Ok(format!(
         "Wrote {content} to {}.\n\
          Copy each host's directory to that host, and there:\n\n  \
          sudo tamada init install --start DIR",
         output.display()
     ))
+}
+
+/// The former CA shows a host that the directory is of its cluster, also if the host takes a step late.
+fn write_authorities(record: &Record, step: Step, directory: &Path, batch: &mut Batch) {
+    let Some((state, former)) = &record.former else { return };
+    let mut listed = record.authority.certificate.clone();
+    batch.private_directory(directory);
+    if step == Step::Retire || *state == Former::Stolen {
+        batch.file(directory.join(Former::Retired.file()), former.clone(), PUBLIC);
+    } else {
+        listed += former;
+    }
+    batch.file(directory.join(CA_CERTIFICATE), listed, PUBLIC);
 }
 
 /// By their keys in a host's file. A witness must learn no database password.

@@ -10,7 +10,7 @@ use crate::application::{ROUTER_FILE, pooler};
 use crate::authority::pem_blocks;
 use crate::error::Error;
 use crate::files::{Batch, PUBLIC, read, read_if_present};
-use crate::record::RETIRED;
+use crate::record::Former;
 use crate::render::{CA_CERTIFICATE, CERTIFICATE, MEMBER_FILE, WITNESS_FILE};
 use crate::script::Script;
 
@@ -36,7 +36,7 @@ impl Trust {
     pub fn plan(options: &InstallOptions) -> Result<Self, Error> {
         let installed = read(&Path::new(&options.config_dir).join(CA_CERTIFICATE))?;
         let listed = read_if_present(&options.source.join(CA_CERTIFICATE))?;
-        let retired = Certificate::all_in(&read_if_present(&options.source.join(RETIRED))?);
+        let retired = Certificate::all_in(&read_if_present(&options.source.join(Former::Retired.file()))?);
         let (trusted, named) = (Certificate::all_in(&installed), Certificate::all_in(&listed));
         let is_related = trusted.iter().any(|authority| named.contains(authority) || retired.contains(authority));
         let mut text = installed.clone();

@@ -22,7 +22,8 @@ fn a_lost_directory_is_rebuilt_without_a_failover_and_replaces_a_host() {
         assert!(report.contains("db1, db2, witness") && report.contains("trusts 1 more"), "{report}");
         assert_eq!(hosts.succeeds(0, "tamada init show main"), hosts.succeeds(0, "tamada init show lost"));
 
-        hosts.succeeds(0, "tamada init renew main --trust; tamada init renew main; tamada init renew main --retire");
+        // Asking for the last step first must not turn the others into a cut-over.
+        hosts.succeeds(0, "for step in --retire --trust ''; do tamada init renew main $step || exit; done");
         assert!(install(&hosts, 1, "main-renewed").unwrap_err().contains("renew --trust"));
         assert!(install(&hosts, 1, "main-retired").unwrap_err().contains("first install new certificates"));
         // The first directory, installed once more, must not bring the former CA back.

@@ -43,17 +43,18 @@
       register: tamada_copied
       when: (tamada_renewal ~ '/' ~ tamada_host.name) is directory
 
-    # These come first, because only they can tell that a step was skipped.
-    - name: Install it on the database hosts and witnesses
-      ansible.builtin.command: &install
-        argv: [tamada, init, install, --start, --skip-network-checks, /run/tamada-install]
-      changed_when: true
-      when: tamada_host in tamada_nodes
+    # A host that has missed a step would be cut off if the others took this one. A theft has only one step.
+    - name: Try it on a copy of the installed files
+      ansible.builtin.shell: >-
+        cp -a /etc/tamada /run/tamada-install/trial &&
+        tamada init install --config-dir /run/tamada-install/trial /run/tamada-install
+      changed_when: false
+      when: tamada_host in tamada_nodes and (tamada_path ~ '/ca/stolen.crt') is not file
 
-    - name: Install it on the application hosts
-      ansible.builtin.command: *install
+    - name: Install it
+      ansible.builtin.command: tamada init install --start --skip-network-checks /run/tamada-install
       changed_when: true
-      when: tamada_host not in tamada_nodes and tamada_copied is not skipped
+      when: tamada_copied is not skipped
   always:
     - name: Remove the copy on the host
       ansible.builtin.file: *remove_copy
