@@ -14,7 +14,10 @@
         tasks_from: patch_order
 
 - name: Patch one host at a time, the leader last
-  hosts: "{{ groups.tamada_patch_first | default([]) + groups.tamada_patch_last | default([]) or '!all' }}"
+  # A group from `group_by` has its hosts in the order in which they answered.
+  hosts: >-
+    {{ (groups.tamada_databases + groups.tamada_witnesses | default([])) | select('in', groups.tamada_patch_first | default([])) | list
+       + groups.tamada_patch_last | default([]) or '!all' }}
   become: true
   gather_facts: false
   # A failed batch ends the playbook. With `true`, Ansible counts an unreachable host twice, and goes on to the next.
