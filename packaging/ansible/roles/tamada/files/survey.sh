@@ -38,6 +38,7 @@ echo "authorities: '$(tr -dc 'A-Za-z0-9+/=-' 2>/dev/null <ca.crt)'"
 echo "certificate: '$(sha1sum host.crt 2>/dev/null | cut -c 1-40)'"
 if [ -e tamada.yml ]; then
   ask list
+  ask why
   ask store status
   ask pooler list
 fi

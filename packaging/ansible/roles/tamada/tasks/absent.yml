@@ -3,6 +3,11 @@
 - name: Survey the cluster again
   ansible.builtin.import_tasks: host.yml
 
+- name: Stop if the cluster has not listed its hosts
+  ansible.builtin.fail:
+    msg: The cluster did not answer, so nothing is removed. See `tamadactl why`, and run this again.
+  when: tamada_remove | length > 0 and none in [tamada_found.list, tamada_found.store, tamada_found.pooler, tamada_found.why]
+
 - name: Remove the hosts in tamada_remove
   ansible.builtin.include_tasks: remove.yml
   loop: "{{ tamada_remove | select('in', tamada_in_cluster + tamada_record.hosts | map(attribute='name') | list) }}"

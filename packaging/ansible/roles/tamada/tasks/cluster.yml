@@ -38,7 +38,7 @@
 
 # Without a restart, archiving may not have begun.
 - name: Verify the first backup
-  ansible.builtin.include_tasks: backup.yml
+  ansible.builtin.import_tasks: backup.yml
   when: tamada_has_repository and tamada_restart | bool and not ansible_check_mode
 
 - name: Check the cluster
