@@ -196,6 +196,8 @@ impl<'a> DcsWait<'a> {
         }
         if !self.was_just_logged(&message) {
             tracing::error!("{message}");
+            // `systemctl start` would otherwise wait for good.
+            systemd::notify_ready();
             systemd::notify_status("the data belongs to another Citus group");
             self.logged = Some((message, clock::now().mono));
         }
