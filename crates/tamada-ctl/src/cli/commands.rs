@@ -179,7 +179,7 @@ fn inspection() -> Vec<Command> {
             .args([
                 option(IGNORE, "CODE", "Do not count findings with this code. Repeatable").action(ArgAction::Append),
                 option(MAX_BACKUP_AGE, "TIME", "Warn if the last backup is older, e.g. 8d; default: 48h"),
-                flag(ALL, "On a terminal, also print the checks that have passed"),
+                flag(ALL, "On a terminal, print every finding with its own hint, and the checks that have passed"),
             ]),
         command("connect", "Print the connection settings for applications", [cluster()]).arg(
             option(DRIVER, "NAME", "Only for this driver; psql, psycopg, SQLAlchemy, Django and PDO use libpq")

@@ -20,10 +20,6 @@ const CAUSES: [Code; 6] = [
 
 const HOST_IS_DOWN: [Code; 3] = [Code::MemberAbsent, Code::AgentUnreachable, Code::DcsNodeDown];
 
-/// What the cluster as a whole lacks while a host is down.
-const OF_A_LOST_HOST: [Code; 4] =
-    [Code::FailoverImpossible, Code::FastFailoverInactive, Code::SiteLossStopsDcs, Code::SiteLossStopsWrites];
-
 /// The worst entry comes first. Passed checks and ignored findings are left out.
 pub fn entries(outcomes: &[Outcome]) -> Vec<Entry<'_>> {
     let mut findings: Vec<_> = outcomes.iter().filter(|outcome| outcome.status <= Status::Note).collect();
@@ -47,17 +43,17 @@ impl Entry<'_> {
 
 fn explains(cause: &Outcome, finding: &Outcome) -> bool {
     let Some((code, other)) = cause.code.zip(finding.code) else { return false };
-    let is_of_lost_host = OF_A_LOST_HOST.contains(&other);
     let is_about_host =
         finding.hosts().next().is_some() && finding.hosts().all(|host| cause.hosts().any(|it| it == host));
     match code {
         // Several members report one thing, such as a pooler's fault.
         _ if code == other && cause.hint == finding.hint && cause.status == finding.status => true,
-        Code::SiteDown => is_of_lost_host || HOST_IS_DOWN.contains(&other),
+        Code::SiteDown => HOST_IS_DOWN.contains(&other) || other == Code::FailoverImpossible && finding.host.is_some(),
         Code::DcsUnreachable => [Code::DcsNodeDown, Code::AgentUnreachable, Code::NotChecked].contains(&other),
         Code::NoLeader => other == Code::NotChecked && finding.members.is_empty(),
         _ if HOST_IS_DOWN.contains(&code) => {
-            is_of_lost_host || is_about_host && (other == Code::NotChecked || HOST_IS_DOWN.contains(&other))
+            is_about_host
+                && (matches!(other, Code::NotChecked | Code::FailoverImpossible) || HOST_IS_DOWN.contains(&other))
         }
         _ => false,
     }
@@ -91,10 +87,12 @@ mod tests {
             (Warning, Code::DcsNodeDown, "1"),
             (Warning, Code::DcsNodeDown, "3"),
             (Warning, Code::MemberAbsent, "1"),
+            (Warning, Code::FailoverImpossible, "1"),
             (Warning, Code::FailoverImpossible, ""),
             (Critical, Code::DiskSpaceLow, "2"),
         ];
-        let expected = "disk-space-low2< member-absent1<dcs-node-down1,failover-impossible dcs-node-down3<";
+        let expected =
+            "disk-space-low2< member-absent1<dcs-node-down1,failover-impossible1 dcs-node-down3< failover-impossible<";
         assert_eq!(grouped(&found), expected);
     }
 

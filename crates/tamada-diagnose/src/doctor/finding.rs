@@ -49,7 +49,7 @@ pub struct Outcome {
     pub code: Option<Code>,
     /// Empty for a finding about the cluster.
     pub members: Vec<String>,
-    /// The host of a finding that is not about a member, such as a voter's.
+    /// The host whose return ends a finding that names no member, such as one about a voter.
     pub host: Option<String>,
     /// Tells findings with the same code and member apart, so that each gets an event.
     pub object: Option<String>,

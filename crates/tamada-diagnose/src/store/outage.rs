@@ -155,7 +155,7 @@ mod tests {
     #[test]
     fn the_cited_section_is_in_the_manual() {
         let section = IF_VOTERS_ARE_LOST.split('"').nth(1).unwrap();
-        let page = IF_VOTERS_ARE_LOST.split(['(', ' ']).find(|word| word.contains(".md")).unwrap();
+        let page = IF_VOTERS_ARE_LOST.rsplit_once("/manual/").unwrap().1;
         let text = std::fs::read_to_string(format!("{}/../../docs/{page}", env!("CARGO_MANIFEST_DIR"))).unwrap();
         assert!(text.contains(&format!("\n## {section}\n")), "{page} lacks {section}");
     }

@@ -15,7 +15,15 @@ pub fn text(scope: &str, verdict: Status, outcomes: &[Outcome], shows_all: bool,
         count => format!("{count} problems"),
     };
     let mut lines = vec![format!("{}: cluster {scope}: {summary}\n", verdict.text().to_uppercase())];
-    lines.extend(entries.iter().map(|entry| paragraph(entry, width)));
+    for entry in &entries {
+        if shows_all {
+            let alone = |cause| Entry { cause, consequences: Vec::new() };
+            let all = [entry.cause].into_iter().chain(entry.consequences.iter().copied());
+            lines.extend(all.map(|outcome| paragraph(&alone(outcome), width)));
+        } else {
+            lines.push(paragraph(entry, width));
+        }
+    }
     let passed = outcomes.iter().filter(|outcome| outcome.status > Status::Note);
     let is_reassuring = |outcome: &Outcome| verdict == Status::Ok && ALWAYS_SHOWN.contains(&outcome.check);
     let (shown, hidden): (Vec<_>, Vec<_>) =

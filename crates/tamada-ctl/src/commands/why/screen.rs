@@ -11,6 +11,8 @@ pub fn text(summary: &str, survey: &Survey, problem: Option<&Problem>, members: 
     let candidate = best_candidate(survey, members);
     let is_explained = |member: &MemberWhy| match (problem, candidate) {
         _ if survey.full_disks.contains_key(&MemberName::new(&*member.name)) => false,
+        // The standby's diagnosis may be from before the outage, and no failover works without the store.
+        _ if survey.outage.is_some() && is_in_race(member) => true,
         (Some(problem), _) if problem.code == Code::DcsUnreachable => is_down(member) || member.code == problem.code,
         (_, Some(best)) => member.name != best.name && (is_in_race(member) || member.code == Code::MemberAbsent),
         _ => false,
@@ -55,14 +57,15 @@ fn is_in_race(member: &MemberWhy) -> bool {
         && matches!(member.state.as_deref(), Some("running" | "streaming" | "in archive recovery"))
 }
 
-/// Without a leader, the standby with the most WAL. Its hint names the failover that loses least.
+/// Without a leader, the eligible standby with the most WAL. Its hint names the failover that loses least.
 fn best_candidate<'m>(survey: &Survey, members: &'m [MemberWhy]) -> Option<&'m MemberWhy> {
     let named = survey.dcs.as_ref().ok().filter(|named| named.cluster.is_unlocked())?;
     let rank = |member: &&MemberWhy| {
         let name = MemberName::new(&*member.name);
         let key = named.cluster.member(&name)?;
         let position = named.shared_position(key.timeline, key.xlog_location.max(key.receive_lsn)?);
-        Some((position, !key.tags.nofailover(), named.cluster.trusted_sync().is_ok_and(|sync| sync.lists(&name))))
+        let is_eligible = !key.tags.nofailover() && !named.cluster.data_state(&name).needs_reinitialize();
+        Some((is_eligible, position, named.cluster.trusted_sync().is_ok_and(|sync| sync.lists(&name))))
     };
     members.iter().filter(|member| is_in_race(member) && member.hint.is_some()).max_by_key(rank)
 }

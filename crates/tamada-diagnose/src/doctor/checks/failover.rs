@@ -17,6 +17,14 @@ use crate::doctor::observe::{ClusterFacts, DcsNode, DcsNodes, MemberFacts};
 pub struct Impossible {
     pub reason: String,
     hint: String,
+    /// The host that is down, if that is the reason.
+    lost_host: Option<String>,
+}
+
+impl Impossible {
+    fn new(reason: String, hint: String) -> Self {
+        Self { reason, hint, lost_host: None }
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -43,9 +51,11 @@ pub fn failover(input: &Input<'_>, findings: &mut Findings) -> String {
             ),
             None => format!("if {name} failed now, {ordinary} would be promoted; fast failover is in force"),
         },
-        Err(Impossible { reason, hint }) => {
+        Err(Impossible { reason, hint, lost_host }) => {
             let message = format!("if {name} failed now, no member would be promoted: {reason}");
-            findings.add(Status::Warning, Code::FailoverImpossible, message).hint(hint);
+            let finding = findings.add(Status::Warning, Code::FailoverImpossible, message);
+            finding.host = lost_host;
+            finding.hint(hint);
             String::new()
         }
     }
@@ -96,15 +106,15 @@ pub fn winners<'a>(
 ) -> Result<Vec<&'a MemberFacts>, Impossible> {
     let (scope, cluster) = (input.scope, input.cluster);
     if cluster.settings.pause {
-        return Err(Impossible { reason: "the cluster is paused".into(), hint: input.pause_hint() });
+        return Err(Impossible::new("the cluster is paused".into(), input.pause_hint()));
     }
     let mut others = cluster.members.iter().filter(|member| member.name != leader.name);
     if let Some(primary) = others.find(|member| answer(member).is_some_and(|peer| !peer.in_recovery)) {
         let reason = format!("{} already runs as a primary", primary.name);
-        return Err(Impossible { reason, hint: input.why(primary.name.as_str()) });
+        return Err(Impossible::new(reason, input.why(primary.name.as_str())));
     }
-    let sync = sync_state(input)
-        .map_err(|outdated| Impossible { reason: outdated.to_string(), hint: input.why(leader.name.as_str()) })?;
+    let sync =
+        sync_state(input).map_err(|outdated| Impossible::new(outdated.to_string(), input.why(leader.name.as_str())))?;
     let rule = CandidateRule::for_race(&cluster.keys, &cluster.settings, sync);
     let (mut candidates, mut reasons) = (Vec::new(), Vec::new());
     let is_lost = |member: &MemberFacts| {
@@ -124,12 +134,15 @@ pub fn winners<'a>(
         }
     }
     if candidates.is_empty() {
+        let mut names = survivors.iter().map(|member| member.name.as_str()).chain(cluster.keys.absent_names());
+        let is_down = |name: &&str| cluster.keys.member(&(*name).into()).is_none() || input.is_host_lost(name);
+        let lost_host = names.find(is_down).map(str::to_owned);
         return Err(match reasons.is_empty() {
             true => {
                 let place = lost_site.map(|site| format!(" outside site {site}")).unwrap_or_default();
-                Impossible { reason: format!("there is no replica{place}"), hint: replica_hint(input) }
+                Impossible { reason: format!("there is no replica{place}"), hint: replica_hint(input), lost_host }
             }
-            false => Impossible { reason: reasons.join("; "), hint: format!("tamadactl why {scope}") },
+            false => Impossible { reason: reasons.join("; "), hint: format!("tamadactl why {scope}"), lost_host },
         });
     }
     check_votes(input, sync, &survivors)?;
@@ -185,7 +198,7 @@ fn check_votes(input: &Input<'_>, sync: Option<&SyncState>, survivors: &[&Member
         return Ok(());
     }
     let reason = format!("quorum commit needs {needed} of the standbys in /sync, and {voters} can vote");
-    Err(Impossible { reason, hint: format!("tamadactl why {}", input.scope) })
+    Err(Impossible::new(reason, format!("tamadactl why {}", input.scope)))
 }
 
 pub fn host_of(address: &str) -> Option<String> {
@@ -208,9 +221,11 @@ fn check_dcs_majority(input: &Input<'_>, leader: &MemberFacts) -> Result<(), Imp
     if !input.dcs.lists_voters || left > nodes.len() / 2 {
         return Ok(());
     }
+    let down = nodes.iter().find(|node| node.problem.is_some());
     Err(Impossible {
+        lost_host: down.and_then(|node| node.name.clone()),
         reason: format!("without its host, {left} of {} DCS voters would be left, which is no majority", nodes.len()),
-        hint: match nodes.iter().any(|node| node.problem.is_some()) {
+        hint: match down.is_some() {
             true => "start the DCS voters that are down".to_owned(),
             false => "run three DCS voters on separate hosts".to_owned(),
         },

@@ -48,28 +48,32 @@ fn each_screen_has_one_next_step_and_the_hints_lead_back_to_writes() {
         screen(&hosts, left, "tamadactl events", &["failover", &failover[9..]]);
         let absent = format!("{former}: member-absent");
         let why = screen(&hosts, left, "tamadactl why", &[&absent, "Hint:", "Also: the embedded store", "leading"]);
-        let found = screen(&hosts, left, &doctor, &["member-absent", "Hint:", "Also: dcs-node-down", "Also: failover-imp"]);
+        let found =
+            screen(&hosts, left, &doctor, &["member-absent", "Hint:", "Also: dcs-node-down", "Also: failover-imp"]);
         assert_eq!([why, found].map(|text| text.matches("Hint:").count()), [1, 1]);
+
+        // The former leader has missed commits, so it waits.
+        wait("a commit", || hosts.run(left, "timeout 60 psql -Xc 'create table if not exists missed ()'").ok());
+        hosts.cluster.kill_host(left);
+        hosts.start(lost);
+        let command = format!("tamadactl failover main --candidate {former}");
+        let steps = ["no leader", "Hint:", &command, &format!("{survivor}: member-absent")];
+        assert_eq!(screen(&hosts, lost, "tamadactl why", &steps).matches("Hint:").count(), 1);
+        screen(&hosts, lost, &doctor, &["no-leader", "Hint: tamadactl why"]);
 
         hosts.cluster.kill_host(WITNESS);
         for command in ["tamadactl why", &doctor] {
-            let text = screen(&hosts, left, command, &["the DCS cannot be read", "Hint:", "Recover from a lost majority"]);
+            let text =
+                screen(&hosts, lost, command, &["the DCS cannot be read", "Hint:", "Recover from a lost majority"]);
             assert_eq!(text.matches("Hint:").count(), 1, "{text}");
         }
 
-        hosts.cluster.stop(left);
-        let steps = hosts.succeeds(left, "printf 'main\\nYes I am aware\\n' | tamadactl store recover");
-        assert!(steps.contains("Run `tamadactl why`"), "{steps}");
-        hosts.start(left);
-        let why = wait("the survivor leads, or why names a failover", || {
-            let why = hosts.run(left, "tamadactl why").ok()?;
-            (why.contains("--candidate") || why.contains("(primary, running)")).then_some(why)
-        });
-        if why.contains("--candidate") {
-            let command = format!("tamadactl failover main --candidate {survivor}");
-            screen(&hosts, left, "tamadactl why", &["no leader", "Hint:", &command]);
-            hosts.succeeds(left, &format!("{command} --force"));
-        }
-        wait("a commit", || hosts.run(left, "timeout 60 psql -Xc 'create table if not exists back ()'").ok());
+        hosts.cluster.stop(lost);
+        let report = hosts.succeeds(lost, "printf 'main\\nYes I am aware\\n' | tamadactl store recover");
+        assert!(report.contains("Run `tamadactl why`"), "{report}");
+        hosts.start(lost);
+        screen(&hosts, lost, "tamadactl why", &steps);
+        hosts.succeeds(lost, &format!("{command} --force"));
+        wait("a commit", || hosts.run(lost, "timeout 60 psql -Xc 'create table if not exists back ()'").ok());
     });
 }
