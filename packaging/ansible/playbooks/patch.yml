@@ -16,7 +16,8 @@
 - name: Patch one host at a time, the leader last
   # A group from `group_by` has its hosts in the order in which they answered.
   hosts: >-
-    {{ (groups.tamada_databases + groups.tamada_witnesses | default([])) | select('in', groups.tamada_patch_first | default([])) | list
+    {{ (groups.tamada_databases | default([]) + groups.tamada_witnesses | default([]))
+       | select('in', groups.tamada_patch_first | default([])) | list
        + groups.tamada_patch_last | default([]) or '!all' }}
   become: true
   gather_facts: false
