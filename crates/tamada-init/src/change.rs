@@ -319,6 +319,7 @@ fn write(
     note += &applications_note(&record.cluster()?, &cluster, directory);
     record.write_change(&cluster, &mut batch)?;
     let steps = no_data_note(&cluster)
+        + record.trust_note()
         + &admission_step(record, &cluster)?
         + next_steps(selected(), directory).trim_end()
         + &note;

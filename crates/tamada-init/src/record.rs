@@ -140,7 +140,8 @@ impl Record {
         let damaged = |path| Error::Unexpected { path, expected: "as `tamada init` wrote it" };
         let path = directory.join(DESCRIPTION);
         if path.try_exists().is_ok_and(|exists| !exists) {
-            let expected = "a cluster's directory from `tamada init`: it has no file ca/cluster.json";
+            let expected = "a cluster's directory from `tamada init`: it has no file ca/cluster.json\n\
+                            Hint: name the directory that contains `ca`. If that is lost, see `tamada init recover --help`.";
             return Err(Error::Unexpected { path: cluster_dir.to_owned(), expected });
         }
         let text = read(&path)?;
@@ -222,6 +223,16 @@ impl Record {
             Some((Former::Retired, _)) | None => {}
         }
         batch.file(directory.join(CA_CERTIFICATE), trusted, PUBLIC);
+    }
+
+    /// For a new host's directory, whose certificate the others may not accept yet.
+    pub fn trust_note(&self) -> &'static str {
+        match self.former {
+            Some((Former::Trusted, _)) => {
+                "\nThe other hosts must trust the new CA first. Unless that is done, run `tamada init renew` with --trust.\n"
+            }
+            Some((Former::Retired | Former::Stolen, _)) | None => "",
+        }
     }
 
     /// Hosts that are added from now on do not trust the former CA.

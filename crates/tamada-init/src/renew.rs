@@ -36,9 +36,9 @@ pub fn run(directory: &Path, step: Step, output: Option<PathBuf>, script: &mut S
         }
     }
     let (suffix, content) = match step {
-        Step::Trust => ("trusted", "the new CA beside the former one".to_owned()),
+        Step::Trust => ("trusted", "the files that add the new CA".to_owned()),
         Step::Certificates => ("renewed", format!("new keys and certificates, valid for {HOST_YEARS} years,")),
-        Step::Retire => ("retired", "the new CA in place of the former one".to_owned()),
+        Step::Retire => ("retired", "the files that retire the former CA".to_owned()),
     };
     let output = output.unwrap_or_else(|| PathBuf::from(format!("{}-{suffix}", cluster.options.name)));
     let mut batch = Batch::default();

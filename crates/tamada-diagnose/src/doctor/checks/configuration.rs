@@ -164,7 +164,10 @@ pub fn settings(input: &Input<'_>, findings: &mut Findings) -> String {
         let hint = match item {
             Unverified::ITEM => Unverified::HINT.to_owned(),
             _ if item.starts_with("slots.") => format!("correct the cause, or remove the slot: {edit} -s {item}="),
-            _ => format!("correct the value; to remove a parameter from the dynamic configuration: {edit} -p NAME="),
+            _ => format!(
+                "correct the value, or run ALTER SYSTEM RESET on that member if it is in postgresql.auto.conf; to remove \
+                 a parameter from the dynamic configuration: {edit} -p NAME="
+            ),
         };
         findings.add(Status::Warning, Code::SettingNotApplied, message).on_members(&names).hint(hint);
     }

@@ -47,7 +47,9 @@ pub fn dcs(observed: &Observed, findings: &mut Findings) -> String {
     for node in &dcs.nodes {
         let Some(problem) = &node.problem else { continue };
         let name = node.name.as_ref().map_or_else(String::new, |name| format!("{name} at "));
+        let is_replaced = node.name.is_some() && dcs.learners.iter().any(|learner| learner.name == node.name);
         let remedy = match node.responds {
+            false if is_replaced => "leave it off: a new node with its name takes its place after a minute of silence",
             true => node.remedy.unwrap_or(if_running),
             false => node.remedy.unwrap_or("start that node or repair the network to it"),
         };
