@@ -21,6 +21,7 @@ pub enum Align {
     Right,
 }
 
+#[derive(Clone)]
 pub struct Column {
     pub title: String,
     pub align: Align,
@@ -54,13 +55,19 @@ impl Table {
         lines.join("\n")
     }
 
-    /// A table that is too wide loses its borders, and then its titles and its widest cells wrap.
+    /// A table that is too wide loses its borders, and then its titles and its widest cells wrap. If that is not
+    /// enough, the last columns follow as a second table.
     pub fn render_within(&self, limit: usize) -> String {
         let widths = self.widths();
         if border(&widths).len() <= limit {
             return self.render();
         }
-        let widths = self.narrowed(widths, limit.saturating_sub(GAP.len() * (self.columns.len() - 1)));
+        let room = limit.saturating_sub(GAP.len() * (self.columns.len() - 1));
+        let widths = self.narrowed(widths, room);
+        if widths.iter().sum::<usize>() > room && self.columns.len() > 2 {
+            let (left, right) = self.split(limit, &widths);
+            return format!("{}\n\n{}", left.render_within(limit), right.render_within(limit));
+        }
         let head: Vec<String> = self.columns.iter().map(|column| column.title.clone()).collect();
         let rule: Vec<String> = widths.iter().map(|width| "-".repeat(*width)).collect();
         let mut lines = Vec::from_iter(self.title.iter().map(|title| title.trim().to_owned()));
@@ -70,6 +77,25 @@ impl Table {
             lines.extend(row.iter().map(|line| line.trim_end().to_owned()));
         }
         lines.join("\n")
+    }
+
+    /// The columns that fit into `limit`, and the others beside the first one again.
+    fn split(&self, limit: usize, widths: &[usize]) -> (Self, Self) {
+        let fits = |count: &usize| widths[..*count].iter().sum::<usize>() + GAP.len() * (count - 1) <= limit;
+        let count = (2..widths.len()).rfind(fits).unwrap_or(2);
+        let part = |title, indexes: Vec<usize>| Self {
+            title,
+            columns: indexes.iter().map(|i| self.columns[*i].clone()).collect(),
+            rows: self
+                .rows
+                .iter()
+                .map(|row| indexes.iter().map(|i| row.get(*i).cloned().unwrap_or_default()).collect())
+                .collect(),
+        };
+        (
+            part(self.title.clone(), (0..count).collect()),
+            part(None, [0].into_iter().chain(count..widths.len()).collect()),
+        )
     }
 
     /// No column gets narrower than its longest word, so the sum may still exceed `room`.
@@ -186,5 +212,18 @@ mod tests {
         let expected =
             ["main", "Receive  Text", "LSN", "-------  -----------", "0/1      db1 is lost", "         for good"];
         assert_eq!(table.render_within(20), expected.join("\n"));
+    }
+
+    #[test]
+    fn columns_that_cannot_wrap_follow_below() {
+        let columns =
+            ["Member", "Address", "Parameter"].map(|title| Column { title: title.to_owned(), align: Align::Left });
+        let table = Table {
+            title: None,
+            columns: columns.into(),
+            rows: vec![["db1", "10.0.0.1", "work_mem"].map(String::from).into()],
+        };
+        let expected = "Member  Address\n------  --------\ndb1     10.0.0.1\n\nMember  Parameter\n------  ---------\ndb1     work_mem";
+        assert_eq!(table.render_within(20), expected);
     }
 }

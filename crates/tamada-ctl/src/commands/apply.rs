@@ -70,8 +70,8 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         warnings.extend(effects::deferred_drops(&before, &after));
     }
     let (differs, is_new_repository) = (after != before, url(&after).is_some() && url(&after) != url(&before));
-    let mut restarts = effects::restarts(&before, &after);
-    restarts.retain(|name| !restart_hint::is_undone(&named.cluster, &after, name));
+    let is_needed = |name: &String| !restart_hint::is_undone(&named.cluster, &after, name);
+    let mut restarts: BTreeSet<_> = effects::restarts(&before, &after).into_iter().filter(is_needed).collect();
     // A mistake can put a secret where no mask expects it, so the difference is printed afterwards.
     require_valid(ctx, &named, &declared, &after).await?;
     warn(ctx, &warnings);
@@ -94,7 +94,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
             // The change may be what solves a problem.
             let now = members::await_applied(ctx, &named, false).await?;
             warn(ctx, &[now.warnings, now.problems].concat());
-            restarts.extend(now.pending_restart);
+            restarts.extend(now.pending_restart.into_iter().filter(is_needed));
         } else {
             restarts = await_in_force(ctx, &named, false).await?;
         }
@@ -138,7 +138,7 @@ async fn require_valid(
 ) -> Result<(), Failure> {
     let before = named.config_in_force();
     let accepted = if file.is_complete { before.clone() } else { edit_config::without(&before, &file.settings) };
-    require_none(&dynamic::new_mistakes(&accepted, after, ctx.dcs_config()?.section()))?;
+    edit_config::require_no_mistake(&dynamic::new_mistakes(&accepted, after, ctx.dcs_config()?.section()))?;
     if *after != before {
         require_permitted(named, Action::Apply)?;
         try_on_members(ctx, named, after).await?;
@@ -164,7 +164,7 @@ pub async fn try_on_members(ctx: &mut Context, named: &NamedCluster, after: &Doc
     hba::check_edit(ctx, named, &after).await
 }
 
-fn require_none(errors: &[String]) -> Result<(), Failure> {
+pub(super) fn require_none(errors: &[String]) -> Result<(), Failure> {
     match errors {
         [] => Ok(()),
         _ => Err(Failure::Command(format!("Nothing was changed:\n  {}", errors.join("\n  ")))),

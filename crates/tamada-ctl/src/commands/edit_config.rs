@@ -111,6 +111,17 @@ pub(super) fn without(stored: &Document, given: &Document) -> Document {
     stored.iter().filter_map(rest).collect()
 }
 
+/// The texts are the members' own, which tell what they would do with the value.
+pub(super) fn require_no_mistake(mistakes: &[String]) -> Result<(), Failure> {
+    match mistakes {
+        [] => Ok(()),
+        found => Err(Failure::Command(format!(
+            "Nothing was changed. The members would not use these settings as written, and would log:\n  {}",
+            found.join("\n  ")
+        ))),
+    }
+}
+
 /// With `--strict`, nothing is stored that the members would ignore, adjust or refuse.
 async fn require_valid(
     ctx: &mut Context,
@@ -122,12 +133,9 @@ async fn require_valid(
     let known = review_change(before, before, dcs).warnings;
     let mut problems = review_change(before, after, dcs).warnings;
     problems.retain(|problem| !known.contains(problem));
-    problems.extend(parameters::warnings(ctx, &named.cluster, before, after).await.unwrap_or_default());
-    if problems.is_empty() {
-        super::apply::try_on_members(ctx, named, after).await
-    } else {
-        Err(Failure::Command(format!("Nothing was changed:\n{}", problems.join("\n"))))
-    }
+    require_no_mistake(&problems)?;
+    super::apply::require_none(&parameters::warnings(ctx, &named.cluster, before, after).await.unwrap_or_default())?;
+    super::apply::try_on_members(ctx, named, after).await
 }
 
 pub(super) fn warn(ctx: &mut Context, warnings: &[String]) {

@@ -30,10 +30,12 @@ pub fn text(summary: &str, survey: &Survey, problem: Option<&Problem>, members: 
     let width = Some(width);
     let mut paragraphs = vec![paragraph(summary, &of_problem(problem), width)];
     let mut lost = survey.store.as_ref().and_then(lost_voters::cause).filter(|_| leader.is_some());
+    let mut alone = without_standby(survey);
     for member in entries {
         // Patroni's status line says less than a cause does.
         let mut rows = details(member, member.cause.is_none());
         rows.extend(lost.take_if(|_| is_down(member)).map(|cause| ("Also:", cause)));
+        rows.extend(alone.take_if(|_| is_down(member)).map(|effect| ("Also:", effect)));
         paragraphs.push(paragraph(&heading(member, false), &rows, width));
     }
     let of_store = lost.map(|cause| [("Why:", cause), ("Hint:", lost_voters::HINT.to_owned())]);
@@ -45,6 +47,16 @@ pub fn text(summary: &str, survey: &Survey, problem: Option<&Problem>, members: 
     }
     paragraphs.extend((!lines.is_empty()).then(|| lines.join("\n")));
     paragraphs.join("\n\n")
+}
+
+/// What it means if the leader of a synchronous cluster has no synchronous standby.
+fn without_standby(survey: &Survey) -> Option<String> {
+    let named = survey.dcs.as_ref().ok().filter(|named| named.mode().synchronous)?;
+    let leader = named
+        .cluster
+        .leader_name()
+        .filter(|_| named.cluster.trusted_sync().is_ok_and(|sync| sync.standbys.is_empty()))?;
+    Some(format!("{leader} has no synchronous standby, so no member would take over from it"))
 }
 
 fn is_down(member: &MemberWhy) -> bool {

@@ -47,7 +47,12 @@ fn each_screen_has_one_next_step_and_the_hints_lead_back_to_writes() {
         wait("the log tells the failover", || hosts.cluster.log(left).find(&format!("event: {failover}")));
         screen(&hosts, left, "tamadactl events", &["failover", &failover[9..]]);
         let absent = format!("{former}: member-absent");
-        let why = screen(&hosts, left, "tamadactl why", &[&absent, "Hint:", "Also: the embedded store", "leading"]);
+        let why = screen(
+            &hosts,
+            left,
+            "tamadactl why",
+            &[&absent, "Hint:", "Also: the embedded store", "no synchronous standby", "leading"],
+        );
         let found =
             screen(&hosts, left, &doctor, &["member-absent", "Hint:", "Also: dcs-node-down", "Also: failover-imp"]);
         assert_eq!([why, found].map(|text| text.matches("Hint:").count()), [1, 1]);
