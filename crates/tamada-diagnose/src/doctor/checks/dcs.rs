@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crate::dcs_hint;
 use crate::dcs_kind::DcsKind;
 use crate::doctor::finding::{Code, Findings, Status};
-use crate::doctor::observe::{DcsNodes, Observed};
+use crate::doctor::observe::{DcsNode, DcsNodes, Observed};
 
 pub fn dcs(observed: &Observed, findings: &mut Findings) -> String {
     let dcs = &observed.dcs;
@@ -47,9 +47,10 @@ pub fn dcs(observed: &Observed, findings: &mut Findings) -> String {
     for node in &dcs.nodes {
         let Some(problem) = &node.problem else { continue };
         let name = node.name.as_ref().map_or_else(String::new, |name| format!("{name} at "));
-        let is_replaced = node.name.is_some() && dcs.learners.iter().any(|learner| learner.name == node.name);
         let remedy = match node.responds {
-            false if is_replaced => "leave it off: a new node with its name takes its place after a minute of silence",
+            false if is_being_replaced(node, observed) => {
+                "leave it off: a new node with its name takes its place after a minute of silence"
+            }
             true => node.remedy.unwrap_or(if_running),
             false => node.remedy.unwrap_or("start that node or repair the network to it"),
         };
@@ -76,6 +77,13 @@ pub fn dcs(observed: &Observed, findings: &mut Findings) -> String {
             format!("{title}: the cluster's keys can be read; for the state of its servers, see {inspect}")
         }
     }
+}
+
+/// A member with the node's name runs its voter at another address.
+fn is_being_replaced(node: &DcsNode, observed: &Observed) -> bool {
+    let members = observed.cluster.iter().flat_map(|cluster| &cluster.members);
+    let mut named = members.filter(|member| Some(member.name.as_str()) == node.name.as_deref());
+    named.any(|member| member.diagnostics.iter().flat_map(|it| &it.facts.voter).any(|own| *own != node.address))
 }
 
 fn redundancy(dcs: &DcsNodes, has_failsafe_mode: bool, findings: &mut Findings) {

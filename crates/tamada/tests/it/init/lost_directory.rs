@@ -44,5 +44,12 @@ fn a_lost_directory_is_rebuilt_without_a_failover_and_replaces_a_host() {
         hosts.succeeds(0, &format!("sed -i 's|{}|{}|' main/db2/tamada.yml", recorded.display(), own.display()));
         hosts.set_up(3, "db2");
         hosts.wait_for_replicas(0, 1);
+        let findings = hosts.run(0, &crate::doctor::doctor_command("")).unwrap_or_else(|findings| findings);
+        // Unless the minute is over.
+        assert_eq!(
+            findings.contains("Hint: leave it off"),
+            findings.contains("DCS node db2 at 10.0.0.2"),
+            "{findings}"
+        );
     });
 }
