@@ -75,6 +75,8 @@ check_before_the_first_run() {
   printed 'as witness host of the new cluster main. "'
   on_control 'sed "s/^ttl: 3/ttl: [3/" cluster.yml >broken.yml'
   refused "$control/broken.yml: line" deploy -e tamada_may_create=true -e "tamada_file=$control/broken.yml"
+  on_control 'sed s/^synchronous_mode/synchronus_mode/ cluster.yml >broken.yml'
+  refused "$control/broken.yml: synchronus_mode: unknown key" deploy -e tamada_may_create=true -e "tamada_file=$control/broken.yml"
   refused 'A new cluster needs all its hosts.' deploy --limit db1
   refused 'has no variable tamada_vip;' deploy -e tamada_vip=10.0.0.10/24
   refused 'tamada_vips must be a list' deploy -e tamada_vips=10.0.0.10/24

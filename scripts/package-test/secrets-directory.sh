@@ -17,6 +17,7 @@ rebuild_the_directory() {
   section 'Rebuild a lost directory' "$secrets_page"
   # A client that has not followed yet.
   on_control "$(logins); PGSSLROOTCERT=former.crt psql -c select"
+  refused 'No host was changed.' renew -e tamada_renew=retire
   section 'When the clients trust both CAs' "$secrets_page"
   kill "$writer"
   [ ! -s "$work/refused" ] || fail "A client was refused: $(<"$work/refused")"

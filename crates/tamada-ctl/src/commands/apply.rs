@@ -53,6 +53,11 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     ctx.console.report.set("pending_restart", json!([]));
     let declared = edit_config::read(ctx, args.text(DECLARED).unwrap_or_default(), file::parse).await?;
     if args.flag(SYNTAX) {
+        // Another file can be judged only together with what the cluster stores. So can an export that has kept a mistake.
+        if declared.is_complete {
+            let alone = Merge::new(&Document::new(), &declared, false, "main", None).after;
+            warn(ctx, &dynamic::new_mistakes(&Document::new(), &alone, "raft"));
+        }
         return Ok(());
     }
     let named = hba::read(ctx, args).await?;

@@ -6,12 +6,15 @@
     tamada_awaited: '{{ [] if ansible_check_mode else tamada_databases_in_play }}'
     tamada_attempts: '{{ 3 if ansible_check_mode else tamada_retries }}'
 
-- name: Wait for the witnesses
+# A host that replaces another at a new address gets its vote after a minute.
+- name: Wait for the witnesses and the replaced voters
   ansible.builtin.command: tamadactl store status --format=json
   changed_when: false
   register: tamada_store
   vars:
-    tamada_awaited: "{{ tamada_in_play | selectattr('kind', 'eq', 'witness') | map(attribute='name') }}"
+    tamada_awaited: >-
+      {{ tamada_in_play | selectattr('kind', 'eq', 'witness') | map(attribute='name') | list
+         + tamada_uninstalled | map(attribute='name') | select('in', tamada_seen_nodes) | list }}
     tamada_named: "{{ tamada_store.stdout | default('[]', true) | from_json | selectattr('Name', 'defined') }}"
     tamada_joined: >-
       {{ tamada_named | selectattr('Role', 'eq', 'Leader') | list

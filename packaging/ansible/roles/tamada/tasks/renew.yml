@@ -49,7 +49,16 @@
         cp -a /etc/tamada /run/tamada-install/trial &&
         tamada init install --config-dir /run/tamada-install/trial /run/tamada-install
       changed_when: false
+      failed_when: false
+      register: tamada_trial
       when: tamada_host in tamada_nodes and (tamada_path ~ '/ca/stolen.crt') is not file
+
+    - name: Stop unless every host accepts it
+      ansible.builtin.fail:
+        msg: >-
+          {{ tamada_trial.stderr_lines[0] | replace('/run/tamada-install/trial', '/etc/tamada') }}. No host was changed.
+          A change of the CA takes the steps -e tamada_renew=trust, certificates and retire, in this order.
+      when: tamada_trial.rc | default(0) != 0
 
     - name: Install it
       ansible.builtin.command: tamada init install --start --skip-network-checks /run/tamada-install

@@ -36,9 +36,10 @@ tamada_ctl_host: '{{ (tamada_installed_databases + tamada_databases_in_play)[0].
 tamada_seen: '{{ hostvars[tamada_ctl_host].tamada_found }}'
 tamada_seen_members: "{{ tamada_seen.list | default([], true) | map(attribute='Member') }}"
 tamada_seen_poolers: "{{ tamada_seen.pooler | default([], true) | map(attribute='Name') }}"
+tamada_seen_nodes: "{{ tamada_seen.store | default([], true) | selectattr('Name', 'defined') | map(attribute='Name') }}"
 tamada_in_cluster: >-
   {{ (tamada_seen_members + tamada_seen_poolers + (tamada_seen.why | default({}, true)).get('members', []) | map(attribute='name') | list
-      + tamada_seen.store | default([], true) | selectattr('Name', 'defined') | map(attribute='Name') | list) | unique }}
+      + tamada_seen_nodes) | unique }}
 tamada_members: '{{ tamada_list.stdout | from_json }}'
 tamada_leader: "{{ tamada_members | selectattr('Role', 'search', 'Leader') | map(attribute='Member') | join }}"
 tamada_has_repository: '{{ (tamada_export.stdout | from_yaml).backup.repository is defined }}'
