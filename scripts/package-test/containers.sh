@@ -159,4 +159,5 @@ for index in "${!hosts[@]}"; do
   create "${hosts[index]}" $((index + 1))
   boot "${hosts[index]}"
 done
+. scripts/package-test/transcript.sh
 . scripts/package-test/scenarios.sh

@@ -9,11 +9,14 @@ readme() { sed -n '/^## Three machines/,/^## /p' README.md | sed -n '/^```sh/,/^
 
 expect() { # HOST COMMAND TEXT; the command's exit code is ignored
   local output
-  output=$(on "$1" "$2" 2>&1) || true
+  output=$(on "$1" "$2" 2>&1 | transcribe) || true
   [[ $output == *"$3"* ]] || fail "On $1, \`$2\` did not print \"$3\", but: $output"
 }
 
-quietly() { on "$@" >"$work/output" 2>&1 || fail "On $1, \`$2\` failed: $(<"$work/output")"; }
+quietly() { # HOST COMMAND
+  on "$@" >"$work/output" 2>&1 || fail "On $1, \`$2\` failed: $(<"$work/output")"
+  transcribe <"$work/output" >/dev/null
+}
 
 # In place of scp, which would need sshd and keys. The owner and modes are those of a careless copy.
 copy() { # HOST DIRECTORY
