@@ -1,8 +1,10 @@
 #!/usr/bin/env bash
 # What `make bench` runs: installs Patroni, the other peers and the drivers into the cache, builds Tamada, and measures both.
 #
-# Without arguments it runs everything, and writes the tables and the chart of docs/performance.md. Arguments go to the
-# benchmark, which then leaves the manual alone: scripts/bench.sh --scenario dcs --dcs consul --runs 3
+# Without arguments it runs everything, and writes the figures of docs/reference/benchmarks.md, docs/performance.md and
+# the README. Arguments go to the benchmark, which then leaves the manual alone:
+#
+#   scripts/bench.sh --scenario dcs --dcs consul --runs 3
 #
 # TAMADA names a binary to use instead of building one, and VIP_MANAGER the peer's.
 set -euo pipefail

@@ -1,15 +1,38 @@
-"""The headline figures as an SVG bar chart, readable on a light and on a dark page."""
+"""Six rows of the result tables as an SVG bar chart, readable on a light and on a dark page."""
 
-from .headline import ROWS
+from collections.abc import Mapping
+from typing import NamedTuple
+
 from .report import Table
 
+
+class Panel(NamedTuple):
+    title: str
+    section: str
+    # The first row with this title is drawn.
+    row: str
+
+
+PANELS = [
+    Panel("Host lost, with fast failover: write gap", "fast-failover", "the same, beside Patroni"),
+    Panel("Disk hangs for a minute: write gap", "stalls", "**The primary's data disk hangs**: longest write gap"),
+    Panel("Switchover: write gap", "dcs", "**etcd v3**: switchover"),
+    Panel("PostgreSQL killed: write gap", "failover", "PostgreSQL killed"),
+    Panel("Host lost at ttl 20: write gap", "dcs", "host lost"),
+    Panel("Memory of an agent", "resources", "Memory of an idle agent and its guard, on etcd"),
+]
 BARS = [("Tamada", "#1f8a70"), ("Patroni", "#8b949e")]
 PANEL_WIDTH, PANEL_HEIGHT, LONGEST_BAR = 360, 88, 200
 
 
-def svg(headline: Table) -> str | None:
-    """Draws the README's table, so that the two agree after a partial run. None unless it has every bar's figure."""
-    panels = [(row.panel, cells[1:]) for row, cells in zip(ROWS, headline, strict=True) if row.panel]
+def _labels(panel: Panel, tables: Mapping[str, Table]) -> list[str]:
+    cells = next((row[1:3] for row in tables.get(panel.section, []) if row[0] == panel.row), ["", ""])
+    return [cell.partition(" (")[0] for cell in cells]
+
+
+def svg(tables: Mapping[str, Table]) -> str | None:
+    """None unless the tables have every bar's figure."""
+    panels = [(panel.title, _labels(panel, tables)) for panel in PANELS]
     if not all(all(labels) for _, labels in panels):
         return None
     shapes = []

@@ -1,4 +1,4 @@
-"""The results of the scenario `drivers`: a table with a column for each driver, its targets, and the README's rows."""
+"""The results of the scenario `drivers`: a table with a column for each driver, and its targets."""
 
 import re
 from collections.abc import Iterator, Sequence
@@ -68,7 +68,7 @@ class Cell:
         return ", ".join([_seconds(self.gap), *(text.format(count) for count, text in counts if count)])
 
 
-def _title(event: Event, route: Route, system: System) -> str:
+def title(event: Event, route: Route, system: System) -> str:
     ours, peers = ROUTES[route]
     return f"**{EVENTS[event]}**: {ours}" if system is System.TAMADA else f"{EVENTS[event]}: Patroni + {peers}"
 
@@ -85,7 +85,7 @@ def table(samples: Sequence[Sample]) -> Table:
     rows = []
     for event, route, system in product(Event, Route, System):
         columns = [_runs(samples, case(event, route, driver), system) for driver in Driver]
-        rows.append([_title(event, route, system), *(str(Cell.of(runs)) if runs else "" for runs in columns)])
+        rows.append([title(event, route, system), *(str(Cell.of(runs)) if runs else "" for runs in columns)])
         if (route, system) == (Route.VIP, System.TAMADA):
             waits = ("" if wait is None else _seconds(wait) for wait in map(_after_move, columns))
             rows.append(["from the address's move until the last old request fails", *waits])
@@ -126,36 +126,3 @@ def missed_times(samples: Sequence[Sample]) -> list[str]:
         if wait > AFTER_MOVE_SECONDS and _is_resettable(route, driver):
             found.append(f"{name}: a request waited over {AFTER_MOVE_SECONDS} s after the move ({_seconds(wait)})")
     return found
-
-
-def headline(published: Table) -> Table:
-    """Sums up the manual's table, so that the README covers all drivers after a run of only some."""
-    rows = {title: cells for title, *cells in published}
-
-    def cells(events: Sequence[Event], route: Route, system: System) -> list[Cell]:
-        texts = [text for event in events for text in rows[_title(event, route, system)]]
-        return list(map(Cell.parse, texts)) if all(texts) else []
-
-    def slowest(event: Event, route: Route, system: System) -> str:
-        return _seconds(max(cell.gap for cell in found)) if (found := cells([event], route, system)) else ""
-
-    def fast(route: Route) -> list[str]:
-        return [slowest(Event.LEADER_LOST_FAST, route, System.TAMADA), slowest(Event.LEADER_LOST, route, System.PEER)]
-
-    def totals(events: Sequence[Event], route: Route, figure: str) -> list[str]:
-        measured = (cells(events, route, system) for system in System)
-        return [str(sum(getattr(cell, figure) for cell in found)) if found else "" for found in measured]
-
-    faults = (Event.LEADER_LOST, Event.REPLICA_LOST, Event.DISK_HANGS)
-    restarts = (Event.SWITCHOVER, Event.ROLLING_RESTART)
-    return [
-        ["Application host, with `fast_failover`: slowest driver's write gap when a host is lost", *fast(Route.ROUTER)],
-        ["Virtual IP, with `fast_failover`: the same", *fast(Route.VIP)],
-        [
-            "Application host: requests that hang when a host is lost or a disk hangs",
-            *totals(faults, Route.ROUTER, "hung"),
-        ],
-        ["Virtual IP: requests that hang when a host is lost", *totals([Event.LEADER_LOST], Route.VIP, "hung")],
-        ["Pooler: errors in a switchover and a rolling restart", *totals(restarts, Route.POOLER, "errors")],
-        ["Pooler: errors in a major upgrade", *totals([Event.MAJOR_UPGRADE], Route.POOLER, "errors")],
-    ]

@@ -1,45 +1,79 @@
-"""The short table of the README."""
+"""The short tables of the guide and the README.
+
+Both sum up the published table of the scenario `drivers`, so they cover all drivers after a run of only some.
+"""
 
 from collections.abc import Sequence
-from statistics import median
-from typing import NamedTuple
+from math import inf
 
-from .model import Sample, System
-from .report import Table, quantity, values
+from .application import HUNG_AFTER_SECONDS
+from .driver_cases import PLANNED, Event, Route
+from .driver_report import EVENTS, ROUTES, Cell, title
+from .model import BenchError, System
+from .report import Table, quantity
 
-
-class Row(NamedTuple):
-    title: str
-    case: str
-    # The title in the chart, if the row is drawn.
-    panel: str | None = None
-    metric: str = "gap_s"
-    unit: str = "s"
-
-
-ROWS = [
-    Row(
-        "Host lost, with Tamada's `fast_failover`: write gap",
-        "fast-failover",
-        "Host lost, with fast failover: write gap",
-    ),
-    Row(
-        "The primary's disk hangs for a minute: write gap",
-        "primary-hangs-data-disk",
-        "Disk hangs for a minute: write gap",
-    ),
-    Row("Switchover: write gap", "switchover-etcd3", "Switchover: write gap"),
-    Row("PostgreSQL killed: write gap", "postmaster-killed", "PostgreSQL killed: write gap"),
-    Row("Host lost at `ttl` 20, Patroni's minimum: write gap", "host-lost-etcd3", "Host lost at ttl 20: write gap"),
-    Row("Host lost at `ttl` 5: write gap", "host-lost-synchronous-off"),
-    Row("Memory of an agent", "resources-etcd3", "Memory of an agent", "pss_mib", "MiB"),
-    Row("`list` command", "responses", None, "list_ms", "ms"),
+GUIDE = [
+    (Event.LEADER_LOST, Route.VIP),
+    (Event.LEADER_LOST, Route.ROUTER),
+    (Event.LEADER_LOST, Route.POOLER),
+    (Event.LEADER_LOST_FAST, Route.VIP),
+    (Event.LEADER_LOST_FAST, Route.ROUTER),
+    (Event.DISK_HANGS, Route.ROUTER),
+    (Event.REPLICA_LOST, Route.ROUTER),
+    (Event.SWITCHOVER, Route.POOLER),
+    (Event.ROLLING_RESTART, Route.POOLER),
+    (Event.MAJOR_UPGRADE, Route.POOLER),
+]
+README = [
+    ("The leader's host is lost (virtual IP)", Event.LEADER_LOST, Route.VIP),
+    ("The same, with `fast_failover`", Event.LEADER_LOST_FAST, Route.VIP),
+    ("The leader's disk hangs (application host)", Event.DISK_HANGS, Route.ROUTER),
+    ("Switchover (pooler)", Event.SWITCHOVER, Route.POOLER),
+    ("Major upgrade (pooler)", Event.MAJOR_UPGRADE, Route.POOLER),
 ]
 
 
-def table(samples: Sequence[Sample]) -> Table:
+def guide(drivers: Table) -> Table:
     rows = []
-    for row in ROWS:
-        measured = (values(samples, row.case, row.metric, system) for system in (System.TAMADA, System.PEER))
-        rows.append([row.title, *(quantity(median(runs), row.unit) if runs else "" for runs in measured)])
+    for event, route in GUIDE:
+        cells = _cells(drivers, event, route, System.TAMADA)
+        errors = [cell.errors for cell in cells]
+        failed = ", ".join([_range(str(min(errors)), str(max(errors))), *_worse_than_errors(cells)])
+        rows.append([EVENTS[event], ROUTES[route][0], _gaps(cells), failed])
     return rows
+
+
+def readme(drivers: Table) -> Table:
+    def figure(event: Event, route: Route, system: System) -> str:
+        if not event.exists_under(system):
+            return "not available"
+        cells = _cells(drivers, event, route, system)
+        # A fault always fails the running requests. A planned change behind a pooler should fail none.
+        failed = [f"{sum(cell.errors for cell in cells) or 'none'} failed"] if event in PLANNED else []
+        return ", ".join([_gaps(cells), *failed, *_worse_than_errors(cells)])
+
+    return [[name, *(figure(event, route, system) for system in System)] for name, event, route in README]
+
+
+def _cells(drivers: Table, event: Event, route: Route, system: System) -> list[Cell]:
+    wanted = title(event, route, system)
+    texts = next((texts for name, *texts in drivers if name == wanted), [""])
+    if not all(texts):
+        raise BenchError(f"nothing was published, because this row lacks a driver: {wanted}")
+    return list(map(Cell.parse, texts))
+
+
+def _range(least: str, most: str) -> str:
+    return least if least == most else f"{least} to {most}"
+
+
+def _gaps(cells: Sequence[Cell]) -> str:
+    gaps = sorted(cell.gap for cell in cells)
+    least, most = (f"over {HUNG_AFTER_SECONDS}" if gap == inf else quantity(gap, "") for gap in (gaps[0], gaps[-1]))
+    return f"{_range(least, most)} s"
+
+
+def _worse_than_errors(cells: Sequence[Cell]) -> list[str]:
+    """Totals over all drivers."""
+    counts = {"hung": sum(cell.hung for cell in cells), "lost": sum(cell.lost for cell in cells)}
+    return [f"{count} {word}" for word, count in counts.items() if count]

@@ -1,43 +1,72 @@
-"""Writes the results of a run into the manual and the README."""
+"""Writes the results of a run into the manual's reference, and derives the chart, the guide and the README from that."""
 
 import re
 from collections.abc import Mapping
 from pathlib import Path
 
-from . import chart, driver_report
+from . import chart, driver_report, headline
 from .model import BenchError
 from .report import Table, is_incomplete, lines
 
 
-def publish(docs: Path, tables: Mapping[str, Table], headline: Table) -> None:
+class Page:
+    """A page with tables between markers. It keeps their headers, and so decides how many columns each has."""
+
+    def __init__(self, path: Path) -> None:
+        self._path, self._text = path, path.read_text()
+
+    def _find(self, section: str) -> re.Match[str]:
+        pattern = rf"<!-- make bench: {section} -->\n\n(?P<header>.+)\n[-|]+\n(?P<rows>(?:\|.*\n)*)\n<!-- end -->"
+        if found := re.search(pattern, self._text):
+            return found
+        raise BenchError(f"{self._path} has no marker and header for the table {section}")
+
+    def table(self, section: str) -> Table:
+        return list(map(_split, self._find(section)["rows"].splitlines()))
+
+    def replace(self, section: str, table: Table) -> None:
+        found = self._find(section)
+        self._text = self._text[: found.start("rows")] + lines(table) + self._text[found.end("rows") :]
+
+    def update(self, section: str, measured: Table) -> None:
+        header = _split(self._find(section)["header"])
+        fitted = [list(map(_without_label, cells, header)) for cells in measured]
+        self.replace(section, _merged(fitted, self.table(section)))
+
+    def write(self) -> None:
+        self._path.write_text(self._text)
+
+
+def publish(docs: Path, tables: Mapping[str, Table]) -> None:
     """What was not measured stays as it is. Nothing is written if a figure lacks one of its runs."""
     if titles := [row[0] for table in tables.values() for row in table if any(map(is_incomplete, row))]:
         raise BenchError(f"nothing was published, because these rows lack runs: {'; '.join(titles)}")
-    first_rows = driver_report.headline(_replace_tables(docs / "performance.md", tables)[driver_report.SECTION])
-    readme = _replace_tables(docs.parent / "README.md", {"headline": first_rows + headline})["headline"]
-    if svg := chart.svg(readme[len(first_rows) :]):
-        (docs / "benchmark.svg").write_text(svg)
-
-
-def _replace_tables(page: Path, tables: Mapping[str, Table]) -> dict[str, Table]:
-    """Returns the tables as the page now has them."""
-    text, merged = page.read_text(), {}
+    reference, guide = Page(docs / "reference/benchmarks.md"), Page(docs / "performance.md")
+    readme = Page(docs.parent / "README.md")
     for section, table in tables.items():
-        # The page keeps the header of its table.
-        found = re.search(rf"<!-- make bench: {section} -->\n\n[^\n]+\n([-|]+)\n(.*?)\n<!-- end -->", text, re.DOTALL)
-        if found is None:
-            raise BenchError(f"{page} has no marker and header for the table {section}")
-        merged[section] = _merged([cells[: found[1].count("|") - 1] for cells in table], found[2])
-        text = text[: found.start(2)] + lines(merged[section]) + text[found.end(2) :]
-    page.write_text(text)
-    return merged
+        reference.update(section, table)
+    drivers = reference.table(driver_report.SECTION)
+    guide.replace("expected", headline.guide(drivers))
+    readme.replace("headline", headline.readme(drivers))
+    if svg := chart.svg({panel.section: reference.table(panel.section) for panel in chart.PANELS}):
+        (docs / "benchmark.svg").write_text(svg)
+    for page in (reference, guide, readme):
+        page.write()
 
 
-def _merged(table: Table, published: str) -> Table:
+def _split(line: str) -> list[str]:
+    return [cell.strip() for cell in line.split("|")[1:-1]]
+
+
+def _without_label(cell: str, column: str) -> str:
+    """In the column "Patroni", "1 s (Patroni)" is just "1 s"."""
+    return re.sub(rf" \({re.escape(column)}\)$", "", cell, flags=re.IGNORECASE)
+
+
+def _merged(table: Table, published: Table) -> Table:
     """Fills the empty cells from the published rows. Titles repeat, so each is looked for after the previous one."""
     merged, at = list(table), -1
-    for line in published.splitlines():
-        cells = [cell.strip() for cell in line.split("|")[1:-1]]
+    for cells in published:
         if places := [index for index, row in enumerate(merged) if row[0] == cells[0]]:
             at = next((index for index in places if index > at), places[0])
             merged[at] = [new or old for new, old in zip(merged[at], cells, strict=True)]

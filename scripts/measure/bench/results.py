@@ -7,7 +7,7 @@ import threading
 from dataclasses import asdict
 from pathlib import Path
 
-from . import chart, driver_report, headline, report
+from . import chart, driver_report, report
 from .model import Sample, Settings
 from .publish import publish
 
@@ -48,11 +48,11 @@ class Results:
     def publish(self, docs: Path) -> None:
         samples = self._samples
         tables = report.tables(samples, self._settings) | {driver_report.SECTION: driver_report.table(samples)}
-        publish(docs, tables, headline.table(samples))
+        publish(docs, tables)
 
     def _save(self) -> None:
         content = self._header | {"samples": [asdict(sample) for sample in self._samples], "failures": self.failures}
         (self.directory / "results.json").write_text(json.dumps(content, indent=2, default=str) + "\n")
         (self.directory / "results.md").write_text(self.markdown())
-        if svg := chart.svg(headline.table(self._samples)):
+        if svg := chart.svg(report.tables(self._samples, self._settings)):
             (self.directory / "chart.svg").write_text(svg)

@@ -274,7 +274,7 @@ LEADER_CHANGES = [
 
 
 def _flat(title: str, metric: str, unit: str = "") -> Row:
-    return Row(title, "endurance-late", metric, unit, None, "early", other_case="endurance-early")
+    return Row(title, "endurance-late", metric, unit, None, "early in the run", other_case="endurance-early")
 
 
 ENDURANCE = [
