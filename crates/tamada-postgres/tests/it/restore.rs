@@ -198,7 +198,8 @@ async fn a_recovery_to_data_with_other_roles_sets_the_agents_own() {
         assert_closed(&a).await;
     }
 
-    assert!(!(a.read("pg_hba.conf") + &a.read("pg_ident.conf")).contains("tamada"));
+    // The files' header names tamadactl.
+    assert!(!(a.read("pg_hba.conf") + &a.read("pg_ident.conf")).replace("tamadactl", "").contains("tamada"));
     assert!(query_as(&a, &former_pooler, "").await.is_err());
     query_as(&a, &give_pooler(&a, "from the present key").await, "").await.unwrap();
     let facts = "SELECT current_setting('is_superuser') || current_setting('work_mem') || n FROM t";
