@@ -4,8 +4,15 @@
 
 data=/var/lib/postgresql/main/data
 
-# The command of the README's quick start that contains this text.
-readme() { sed -n '/^## Three machines/,/^## /p' README.md | sed -n '/^```sh/,/^```$/p' | grep -F -- "$1"; }
+quick_start_page=docs/start/three-nodes.md
+
+# The first command of the quick start that contains this text.
+quick_start() { grep -F -m 1 -- "$1" <<<"$(sed -n '/^```sh/,/^```$/p' $quick_start_page)"; }
+
+# The same for the quick start's variant with three databases.
+readme() {
+  sed -n '/^## With three databases/,/^## /p' $quick_start_page | sed -n '/^```sh/,/^```$/p' | grep -F -- "$1" || quick_start "$1"
+}
 
 expect() { # HOST COMMAND TEXT; the command's exit code is ignored
   local output
@@ -70,10 +77,68 @@ while_paused() { # COMMAND; runs on the leader
   settle "$leader" 2
 }
 
-follow_the_readme() {
+for_this_machine() { sed "s/amd64/$(dpkg --print-architecture)/"; }
+
+as_shown() { on_terminal "$@" >"$work/output" 2>&1 || fail "On $1, \`$2\` failed: $(<"$work/output")"; }
+
+# Two databases, a witness and a virtual IP. The README has the same commands.
+follow_the_quick_start() {
+  local host lost survivor
+  for host in db1 db2; do quietly "$host" "$(quick_start '# on each database host' | for_this_machine)"; done
+  quietly db3 "$(quick_start '# on the witness' | for_this_machine); ! id postgres"
+  as_shown db1 "$(quick_start 'init --name')"
+  copy db2 db2
+  copy db3 witness
+  for host in db1 db2; do as_shown "$host" "$(quick_start "# on $host")"; done
+  as_shown db3 "$(quick_start 'install --start witness')"
+  settle db1 1
+  healthy db2
+  await "the leader has the virtual IP" has_vip "$leader"
+  as_shown db1 "$(quick_start 'tamadactl list')"
+  # The disk of the machine that runs the test is not the cluster's fault.
+  as_shown db1 "$(quick_start 'tamadactl doctor') --ignore disk-space-low --ignore disk-inodes-low"
+  as_shown "$leader" "$(quick_start 'create user')"
+  as_shown "$(other_than "$leader")" "$(quick_start PGPASSWORD)"
+  as_shown db1 "$(quick_start 'tamadactl switchover')"
+  settle db1 1
+  healthy db1
+
+  lost=$leader survivor=$(other_than "$leader")
+  power_off "$lost"
+  # The network namespace outlives the container.
+  ip -n "$lost" address flush to 10.0.0.10
+  await "a client reaches a new primary" on "$survivor" "$(quick_start PGPASSWORD)"
+  await "$lost is no longer listed" is_complete "$survivor" 0
+  as_shown "$survivor" "$(quick_start 'tamadactl list')"
+  boot "$lost"
+  settle "$survivor" 1
+  [ "$leader" = "$survivor" ] || fail "$lost is still the leader."
+  healthy "$survivor"
+  as_shown "$survivor" "$(quick_start 'tamadactl events')"
+  as_shown db3 'tamada --version'
+  shows_what_was_printed docs/start/install.md
+  shows_what_was_printed $quick_start_page
+  shows_what_was_printed docs/start/concepts.md
+  shows_what_was_printed README.md 'Two databases and a witness'
+}
+
+take_new_hosts() {
+  local host
+  for host in db1 db2 db3; do
+    power_off "$host"
+    umount --lazy "$work/$host/root"
+    rm -r "${work:?}/$host"
+    ip link delete "$host"
+    ip netns delete "$host"
+    create "$host" "${host#db}"
+    boot "$host"
+  done
+}
+
+start_three_databases() {
   # db3 has had PostgreSQL before, and with it Debian's cluster on port 5432.
   quietly db3 'apt install postgresql'
-  for host in "${hosts[@]}"; do quietly "$host" "$(readme 'apt install' | sed "s/amd64/$(dpkg --print-architecture)/")"; done
+  for host in "${hosts[@]}"; do quietly "$host" "$(readme 'apt install' | for_this_machine)"; done
   [ -z "$(on db1 'pg_lsclusters --no-header')" ] || fail "Installing PostgreSQL with Tamada created a cluster."
   quietly db1 "$(readme 'init --name')"
   for host in db2 db3; do copy "$host" "$host"; done
@@ -119,8 +184,17 @@ survive_autoremove() {
 
 # Outside a checkout, and beside a running cluster.
 run_the_demo() {
+  local line
   quietly db2 'cd /tmp; sudo -u nobody env HOME=/tmp tamada demo >demo.log 2>&1 & echo $! >demo.pid'
   await "the demo has two replicas" on db2 'test "$(grep -c "Replica, streaming" /tmp/demo.log)" -ge 2'
+  await "the demo has two standbys" on db2 'test "$(grep -c "Quorum Standby, streaming" /tmp/demo.log)" -ge 2'
+  quietly db2 'cd /tmp; sudo -u nobody env HOME=/tmp tamada demo lose-host'
+  for line in 'not in the cluster' 'Leader, running, timeline 2' 'Standby, streaming, timeline 2'; do
+    await "the demo prints: $line" on db2 "grep '$line' /tmp/demo.log"
+  done
+  # Any member can have any role.
+  quietly db2 'for name in a b c; do sed "s/ [abc]: / $name: /" /tmp/demo.log; done'
+  shows_what_was_printed README.md 'Try it'
   quietly db2 'kill "$(</tmp/demo.pid)"'
   await "the demo has cleaned up" on db2 '! pgrep --uid nobody'
 }
@@ -319,7 +393,8 @@ replace_vip_manager() {
 . scripts/package-test/zabbix.sh
 . scripts/package-test/ansible.sh
 
-scenarios=(follow_the_readme check_installed_files survive_autoremove run_the_demo survive_a_power_failure
+scenarios=(follow_the_quick_start take_new_hosts
+  start_three_databases check_installed_files survive_autoremove run_the_demo survive_a_power_failure
   restart_all_hosts shut_down_a_host replace_a_host reload upgrade_under_the_primary kill_the_agent remove_and_purge
   replace_patroni witness_vip_and_router witness_from_the_rpm kill_everything terminate_everything
   replace_vip_manager)
