@@ -1,9 +1,10 @@
 # shellcheck shell=bash disable=SC2016,SC2034,SC2154
-# Runs the manual's page "An application host" as printed, on a host without a PostgreSQL server. scenarios.sh sources
-# this after day-two.sh.
+# Runs the manual's page "An application host" as printed, on a host without a PostgreSQL server, and the commands of
+# "Client routing" and "A virtual IP". scenarios.sh sources this after day-two.sh.
 
 container[app1]=app1
 application_page=docs/operate/application-host.md
+pgbouncer_page=docs/operate/pgbouncer.md
 
 application_connects() { # ADDRESS OF THE PRIMARY
   run_as_printed Connect $application_page
@@ -17,13 +18,23 @@ prepare_application_host() {
   hosts+=(app1)
   for host in db1 db2 db3; do quietly "$host" 'apt install ./tamada_*.deb postgresql'; done
   quietly app1 'apt install ./tamada_*.deb postgresql-client-15; ! id postgres && ! ls /usr/lib/postgresql/*/bin/postgres'
-  quietly db1 "$(readme 'init --name')"
-  for host in db1 db2 db3; do
-    copy "$host" "$host"
-    quietly "$host" "tamada init install --start $host"
+  quietly db1 'tamada init --name main db1=10.0.0.1 db2=10.0.0.2 --witness 10.0.0.3 --vip 10.0.0.10/24'
+  for host in db1 db2 witness; do
+    copy "${container[$host]}" "$host"
+    quietly "${container[$host]}" "tamada init install --start $host"
   done
-  settle db1 2
-  quietly "$leader" "$(readme 'create user')"
+  settle db1 1
+  sql "$leader" "create user app password 'change me'" >/dev/null
+}
+
+check_the_other_routes() {
+  local routing=docs/operate/client-routing.md vip=docs/operate/virtual-ip.md
+  await "the leader has the virtual IP" has_vip "$leader"
+  on_terminal db1 "$(commands_under 'Print the settings' $routing)" >/dev/null
+  quietly app1 "$(commands_under 'Connect to a list of hosts' $routing)"
+  shows_what_was_printed $routing
+  quietly "$leader" "$(commands_under 'Check it' $vip)"
+  shows_what_was_printed $vip
 }
 
 take_the_application_host_out() {
@@ -51,6 +62,8 @@ add_a_pooler() {
   printed "Stopped and disabled the distribution's pgbouncer.service"
   printed 'is too old for the prepared statements'
   printed 'It looks users up'
+  on_terminal db1 "$(commands_under 'Register a pooler' $pgbouncer_page)" >/dev/null
+  shows_what_was_printed $pgbouncer_page
   [ "$(agent app1 tamada-router)" = "$router" ] || fail "Adding a pooler restarted the router."
   pooler_connects
   quietly app1 'apt install --reinstall pgbouncer; ! systemctl is-active pgbouncer'
@@ -83,7 +96,7 @@ move_a_pooler() {
   quietly db1 'tamadactl pooler add main app1=10.0.0.5'
   expect db1 'tamadactl doctor' pooler-on-default-port
   application_connects "10.0.0.${leader#db}"
-  run_as_printed 'Move a pooler off port 5432' $application_page
+  run_as_printed 'Move a pooler off port 5432' $pgbouncer_page
   application_connects "10.0.0.${leader#db}"
   pooler_connects
   quietly db1 'tamadactl doctor >findings || true; if grep pooler findings; then exit 1; fi; tamadactl pooler remove main app1'
@@ -96,6 +109,7 @@ application_host() {
   printed 'localhost:5432 leads to the primary, which admits this host.'
   application_connects "10.0.0.${leader#db}"
   quietly app1 "cd /; sudo -u nobody $(commands_under Connect $application_page)"
+  check_the_other_routes
 
   router=$(agent app1 tamada-router)
   run_as_printed 'Set it up' $application_page
@@ -106,14 +120,17 @@ application_host() {
   lost=$leader
   power_off app1
   power_off "$lost"
+  # The network namespace outlives the container.
+  ip -n "$lost" address flush to 10.0.0.10
   boot app1
   await "the application reaches a new primary" on app1 "$(commands_under Connect $application_page)"
   boot "$lost"
-  settle db1 2
+  settle db1 1
   application_connects "10.0.0.${leader#db}"
   add_a_pooler
   update_a_library
   take_the_application_host_out
   move_a_pooler
   take_the_application_host_out
+  shows_what_was_printed $application_page
 }

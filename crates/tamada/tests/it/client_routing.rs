@@ -1,4 +1,4 @@
-//! The examples of the page "Client routing", run together on one cluster of network namespaces.
+//! The examples of the page "Proxies and other routes", run together on one cluster of network namespaces.
 //!
 //! Only the interface's name, a file's path and the time limits of a pause are changed.
 
@@ -12,7 +12,7 @@ use crate::readme::code_blocks_of;
 use crate::testbed::Testbed;
 use crate::testbed::namespaces::{Machines, with_machines_if_possible};
 
-const PAGE: &str = include_str!("../../../../docs/operate/client-routing.md");
+const PAGE: &str = include_str!("../../../../docs/operate/proxies.md");
 const MEMBERS: usize = 3;
 const TIMING: Timing = Timing { ttl: 30, loop_wait: 1, retry_timeout: 10 };
 
