@@ -12,7 +12,8 @@ generate_for_adoption() { # UNIT
   local command
   quietly db1 "sudo -iu postgres psql -c \"create user app password 'app'; create table kept as select 1; grant all on kept to app\" \
     -c \"alter system set work_mem = '9MB'\""
-  command="$(adoption_step 'init --adopt --dry-run') --clients 10.0.0.0/24"
+  command=$(adoption_step 'init --adopt --dry-run')
+  on_terminal db1 "$command" >"$work/plan" || fail "The dry run failed: $(<"$work/plan")"
   expect db1 "$command" "disable $1.service"
   quietly db1 "test ! -e main; ${command/--dry-run/}"
   copy db2 db2
@@ -27,6 +28,7 @@ install_beside_the_server() {
 check_adopted() { # UNIT
   settle db1 1
   healthy db1
+  on_terminal db1 'sudo tamadactl list' >/dev/null
   await "a client reaches the virtual IP" insert_through_vip
   expect db2 "sudo -iu postgres psql -Atc 'show work_mem'" 9MB
   expect db1 "systemctl is-active $1" inactive
@@ -99,4 +101,5 @@ adopt_a_server() {
   for host in "${hosts[@]}"; do quietly "$host" 'apt install ./tamada_*.deb postgresql'; done
   adopt_a_debian_server
   adopt_a_server_of_a_plain_unit
+  shows_what_was_printed $adoption_page
 }
