@@ -2,19 +2,25 @@
 
 use std::fmt::Write;
 
+use serde_json::Value;
+use tamada_model::Document;
+
 use crate::controlled::CONTROLLED;
+use crate::path;
 use crate::rows::{self, Kind, Layer, Range, Row, Timer};
 
 const INTRODUCTION: &str = "\
 # Configuration reference
 
-<!-- Generated from crates/tamada-config/src/rows. Regenerate with: UPDATE_DOCS=1 cargo test -p tamada-config -->
+<!-- Generated from crates/tamada-config/src/rows. Regenerate with: UPDATE_DOCS=1 cargo test -p tamada-init -->
 
 Every key that Tamada reads. [Configuration](../operate/configuration.md) explains how to validate and change them.
 
 | Column | Meaning |
 |---|---|
 | Key | The path in the YAML file, and the environment variable that overrides it. A secret also has a key that [names its file](../operate/secret-files.md). `<method>` is a name of your choice. |
+| Default | The value without the key. |
+| `tamada init` sets | The value for db1 of the [quick start's cluster](../start/three-nodes.md), which is in force instead of the default. |
 | Set in | *local*: the member's file or environment. *dynamic*: `tamadactl edit-config`, or `bootstrap.dcs` for a new cluster. *both*: either, and the local value wins. |
 | Takes effect | *reload*: on `tamadactl reload` or SIGHUP for a local key, at once for a dynamic one. *never*: the key is accepted for compatibility with Patroni and has no effect. |
 
@@ -23,8 +29,12 @@ A member needs `name`, `scope`, `restapi.listen`, `postgresql.listen`, `postgres
 `etcd3`, `exhibitor`, `kubernetes`, `raft` and `zookeeper` is used.
 ";
 
-/// The page in Markdown, with one table per section.
-pub fn reference_markdown() -> String {
+const COLUMNS: &str = "\
+| Key | Type | Default | `tamada init` sets | Set in | Takes effect | Description |
+|---|---|---|---|---|---|---|";
+
+/// The page in Markdown, with one table per section. `of_init` is a member's file from `tamada init`.
+pub fn reference_markdown(of_init: &Document) -> String {
     let mut tables: Vec<(&str, Vec<&Row>)> = vec![(MEMBER, Vec::new()), (CLUSTER, Vec::new())];
     for row in rows::all() {
         match tables.iter_mut().find(|(title, _)| *title == table_of(row)) {
@@ -34,16 +44,14 @@ pub fn reference_markdown() -> String {
     }
     let mut page = INTRODUCTION.to_owned();
     for (title, rows) in tables {
-        let _ = write!(
-            page,
-            "\n## {title}\n\n| Key | Type | Default | Set in | Takes effect | Description |\n|---|---|---|---|---|---|\n"
-        );
-        rows.into_iter().for_each(|row| write_row(&mut page, row));
+        let _ = writeln!(page, "\n## {title}\n\n{COLUMNS}");
+        rows.into_iter().for_each(|row| write_row(&mut page, row, &set_by_init(row, of_init)));
     }
     write_shared_parameters(&mut page);
     page
 }
 
+const LONGEST_VALUE: usize = 80;
 const MEMBER: &str = "Member";
 const CLUSTER: &str = "Cluster";
 
@@ -58,7 +66,19 @@ fn table_of(row: &Row) -> &'static str {
     }
 }
 
-fn write_row(page: &mut String, row: &Row) {
+fn set_by_init(row: &Row, file: &Document) -> String {
+    match path::at(file, row.path).or_else(|| path::at(file, &format!("bootstrap.dcs.{}", row.path))) {
+        None => String::new(),
+        Some(_) if row.kind == Kind::Section => String::new(),
+        Some(_) if row.kind == Kind::Secret => "a random value".to_owned(),
+        Some(Value::String(text)) if text.is_empty() => "the installed version's".to_owned(),
+        Some(Value::String(text)) => format!("`{text}`"),
+        Some(value) if value.to_string().len() > LONGEST_VALUE => "several entries".to_owned(),
+        Some(value) => format!("`{value}`"),
+    }
+}
+
+fn write_row(page: &mut String, row: &Row, of_init: &str) {
     let variable = row.variable().map(|name| format!("<br>`{name}`")).unwrap_or_default();
     let file = row.file_path().map(|path| format!("<br>`{path}`")).unwrap_or_default();
     let default = row.default_text();
@@ -70,7 +90,8 @@ fn write_row(page: &mut String, row: &Row) {
     };
     let effect = if row.kind == Kind::Section { "" } else { &row.takes_effect.to_string() };
     let (path, kind, help) = (row.path, type_name(row.kind), row.help);
-    let _ = writeln!(page, "| `{path}`{file}{variable} | {kind} | {default} | {layer} | {effect} | {help} |");
+    let _ =
+        writeln!(page, "| `{path}`{file}{variable} | {kind} | {default} | {of_init} | {layer} | {effect} | {help} |");
 }
 
 fn write_shared_parameters(page: &mut String) {

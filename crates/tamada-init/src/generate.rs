@@ -181,6 +181,20 @@ mod tests {
     use crate::record::Secrets;
 
     #[test]
+    fn the_reference_shows_what_is_set() {
+        let cluster = cluster("db1=10.0.0.1 db2=10.0.0.2 --witness 10.0.0.3 --vip 10.0.0.10/24").unwrap();
+        let text = render::configuration(&cluster, &cluster.hosts[0], &Secrets::generate().unwrap());
+        let file = tamada_config::yaml::parse(&text).unwrap();
+        let page = tamada_config::reference_markdown(file.as_object().unwrap());
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/configuration.md");
+        if std::env::var_os("UPDATE_DOCS").is_some() {
+            std::fs::write(path, &page).unwrap();
+        }
+        let is_current = std::fs::read_to_string(path).unwrap() == page;
+        assert!(is_current, "{path} is stale; regenerate it with: UPDATE_DOCS=1 cargo test -p tamada-init");
+    }
+
+    #[test]
     fn fast_failover_is_written_on_request() {
         for (line, expected) in [("a b c", false), ("a b c --fast-failover", true)] {
             let (cluster, secrets) = (cluster(line).unwrap(), Secrets::generate().unwrap());

@@ -31,7 +31,7 @@ fn the_samples_sections_are_ordered() {
 
 #[test]
 fn the_reference_lists_every_row() {
-    let page = reference_markdown();
+    let page = reference_markdown(&serde_json::Map::new());
     for row in rows::all() {
         assert!(page.contains(&format!("| `{}`", row.path)), "{}", row.path);
         assert!(!row.help.is_empty(), "{} explains itself", row.path);
@@ -40,18 +40,14 @@ fn the_reference_lists_every_row() {
 }
 
 #[test]
-fn the_reference_page_and_the_schema_are_up_to_date() {
-    for (file, text) in [
-        ("docs/reference/configuration.md", reference_markdown()),
-        ("packaging/cluster.schema.json", tamada_config::schema::json_schema()),
-    ] {
-        let path = format!("{}/../../{file}", env!("CARGO_MANIFEST_DIR"));
-        if std::env::var_os("UPDATE_DOCS").is_some() {
-            std::fs::write(&path, &text).expect("the file is writable");
-        }
-        assert!(
-            std::fs::read_to_string(path).is_ok_and(|stored| stored == text),
-            "{file} is stale; regenerate it with: UPDATE_DOCS=1 cargo test -p tamada-config"
-        );
+fn the_schema_is_up_to_date() {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../packaging/cluster.schema.json");
+    let schema = tamada_config::schema::json_schema();
+    if std::env::var_os("UPDATE_DOCS").is_some() {
+        std::fs::write(path, &schema).expect("the file is writable");
     }
+    assert!(
+        std::fs::read_to_string(path).is_ok_and(|stored| stored == schema),
+        "the schema is stale; regenerate it with: UPDATE_DOCS=1 cargo test -p tamada-config"
+    );
 }
