@@ -9,6 +9,7 @@ mod docs;
 mod figures;
 mod lines;
 mod lints;
+mod manual;
 mod tree;
 
 use std::path::Path;
@@ -68,6 +69,7 @@ pub fn run(root: &Path) -> ExitCode {
 fn check_all(root: &Path) -> io::Result<Vec<Violation>> {
     let tree = Tree::read(root)?;
     println!("{}", figures::table(&tree));
+    println!("{}", manual::table(&tree));
     let mut violations = dependencies::check(&tree, &dependencies::metadata(root)?);
     violations.extend(CHECKS.iter().flat_map(|check| check(&tree)));
     violations.sort();

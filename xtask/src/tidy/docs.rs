@@ -4,10 +4,10 @@
 use super::tree::Tree;
 use super::{ARCHITECTURE, Violation};
 
-const SUMMARY: &str = "docs/SUMMARY.md";
+pub const SUMMARY: &str = "docs/SUMMARY.md";
 const INSTALLED: &str = "/usr/share/doc/tamada/manual/";
 const BOOK: &str = "book.toml";
-const WARNING: &str = "> [!CAUTION]";
+pub const WARNING: &str = "> [!CAUTION]";
 const MIN_HEADER_WORDS: usize = 5;
 
 pub fn check(tree: &Tree) -> Vec<Violation> {
@@ -41,7 +41,7 @@ fn prose(text: &str) -> impl Iterator<Item = (usize, &str)> {
 }
 
 /// The line and target of each link, except for those to other sites.
-fn links(text: &str) -> impl Iterator<Item = (usize, &str)> {
+pub fn links(text: &str) -> impl Iterator<Item = (usize, &str)> {
     let all = prose(text).flat_map(|(number, line)| {
         line.split("](").skip(1).filter_map(move |rest| Some((number, rest.split_once(')')?.0)))
     });
@@ -79,7 +79,7 @@ fn anchors(text: &str) -> Vec<String> {
 }
 
 /// The path from the repository's root of a link's target in the page `from`.
-fn resolve(from: &str, target: &str) -> String {
+pub fn resolve(from: &str, target: &str) -> String {
     let mut parts: Vec<&str> = from.split('/').collect();
     parts.pop();
     for step in target.split('/') {
