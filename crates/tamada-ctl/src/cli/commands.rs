@@ -128,7 +128,7 @@ pub fn definition(prog: &str) -> Command {
             option(CONFIG_FILE, "FILE", "Read this configuration file").short('c'),
             option(DCS_URL, "URL", "Use this DCS instead of the configured one").short('d').visible_alias("dcs"),
             flag(INSECURE, "Do not verify the certificates of the members' REST APIs").short('k'),
-            flag(STRICT, "Exit 0 exactly if the wanted state holds at the end")
+            flag(STRICT, "Exit 0 if the cluster ends as requested, or already was")
                 .global(true)
                 .display_order(usize::MAX - 1),
             // patronictl rejects `-h`.
