@@ -1,4 +1,4 @@
-//! The exemptions for a cloned host. Each is a limit in `docs/operate/members.md` or `docs/guarantees.md`.
+//! The exemptions for a cloned host. Each is a limit in `docs/reference/limits.md`.
 
 use tamada_model::SynchronousMode;
 

@@ -85,7 +85,7 @@ fn wait_until_served(cluster: &TestCluster, ip: &'static str, member: usize) {
 }
 
 /// Freezes the agent while its `vip` thread sleeps. One that is frozen between checking its lease and renewing an
-/// address adds the address for a moment when it continues, as `docs/operate/virtual-ip.md` says.
+/// address adds the address for a moment when it continues, as `docs/reference/limits.md` says.
 fn freeze_between_renewals(cluster: &TestCluster, member: usize) {
     let agent = cluster.members[member].agent_pid().unwrap();
     let mut threads = fs::read_dir(format!("/proc/{agent}/task")).unwrap().map(|thread| thread.unwrap().path());

@@ -1,7 +1,7 @@
 //! Clients that do not wait for a slow commit: they repeat it, look for its row, or cancel it. In synchronous mode, every
 //! row that one of them has read or was told of must exist afterwards.
 //!
-//! The exceptions are those of `docs/guarantees.md`: a commit that returned with a warning, and what a session sees after
+//! `docs/reference/limits.md` has the exceptions: a commit that returned with a warning, and what a session sees after
 //! a cancellation, a restart or the postmaster's death. So each request has its own row, a cancelled one is repeated only
 //! with a write, and the second connection is older than the request.
 
