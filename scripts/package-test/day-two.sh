@@ -1,9 +1,15 @@
 # shellcheck shell=bash disable=SC2016,SC2154
-# Runs the manual's page "Day two" as printed, while a client writes through the virtual IP. scenarios.sh sources this.
+# Runs the manual's pages "Day two", "Configuration" and "Security" as printed, while a client writes through the virtual
+# IP. scenarios.sh sources this.
 
 day_two_page=docs/operate/day-two.md
+configuration_page=docs/operate/configuration.md
+security_page=docs/operate/security.md
 # The containers of the page's hosts.
 declare -A container=([db1]=db1 [db2]=db2 [witness]=db3 [db3]=db4)
+members=(db1 db2)
+# How `run_as_printed` runs a command.
+run_line=quietly
 # A switchover of an unoptimized build on a busy machine.
 longest_pause=10
 
@@ -12,8 +18,10 @@ commands_under() { # HEADING [PAGE]
     "${2:-$day_two_page}"
 }
 
+quietly_on_terminal() { on_terminal "$@" >"$work/output" 2>&1 || fail "On $1, \`$2\` failed: $(<"$work/output")"; }
+
 run_as_printed() { # HEADING [PAGE]
-  local line name
+  local line name pid
   : >"$work/printed"
   while read -r line; do
     case $line in
@@ -21,10 +29,25 @@ run_as_printed() { # HEADING [PAGE]
         name=${line#*main/} name=${name%% *}
         copy "${container[$name]}" "$name"
         ;;
+      'scp -r main-renewed/'*)
+        name=${line#*main-renewed/}
+        copy_renewed "${name%% *}"
+        ;;
+      # The reboot may end the command's own shell.
+      *'sudo reboot'*)
+        name=${line##* } pid=$(<"$work/${line##* }/pid")
+        on_terminal "$name" "$line" >"$work/output" || true
+        await "$name has shut down" test ! -e "/proc/$pid"
+        await "$name has booted" has_booted "$name"
+        ;;
+      '$EDITOR cluster.yml') quietly db1 "sed -i 's/work_mem: 16MB/work_mem: 32MB/' cluster.yml" ;;
+      *'apply cluster.yml --check') $run_line db1 "$line; test \$? = 3" ;;
+      *'# on each database host') for name in "${members[@]}"; do quietly "${container[$name]}" "$line"; done ;;
+      *'# on the leader') quietly "${container[$leader]}" "$line" ;;
       *'# on each host') for name in db1 db2 db3; do quietly "${container[$name]}" "$line"; done ;;
       # The same version stands for a newer one.
       *'# on each replica')
-        for name in db1 db2 db3; do
+        for name in "${members[@]}"; do
           if [ "$name" != "$leader" ]; then quietly "${container[$name]}" "${line/install/install --reinstall}"; fi
         done
         ;;
@@ -32,14 +55,23 @@ run_as_printed() { # HEADING [PAGE]
         await "the former leader follows" is_complete db1 2
         quietly "${container[$leader]}" "${line/install/install --reinstall}"
         ;;
-      *'# on '*) quietly "${container[${line##* }]}" "$line" ;;
+      *'# on '*) $run_line "${container[${line##* }]}" "$line" ;;
       # The disk of the machine that runs the test is not the cluster's fault.
-      *doctor) await "doctor finds no problem" on db1 "$line --ignore disk-space-low --ignore disk-inodes-low" ;;
-      *) quietly db1 "$line" ;;
+      *doctor)
+        await "doctor finds no problem" on_terminal db1 "$line --ignore disk-space-low --ignore disk-inodes-low"
+        cp "$work/last-poll" "$work/output"
+        ;;
+      *) $run_line db1 "$line" ;;
     esac
     cat "$work/output" >>"$work/printed"
   done < <(commands_under "$@")
   commands_under "$@" >>"$work/commands-run"
+}
+
+copy_renewed() { # NAME
+  local home=$work/${container[$1]}/root/root
+  rm -rf "${home:?}/$1"
+  cp -r "$work/db1/root/root/main-renewed/$1" "$home"
 }
 
 printed() { grep -qF -- "$1" "$work/printed" || fail "The commands did not print \"$1\", but: $(<"$work/printed")"; }
@@ -124,20 +156,128 @@ no_commit_is_lost() {
   say "  all $(commits) acknowledged commits are there"
 }
 
+switch_over() { # OPTIONS
+  await "the switchover succeeds" on db1 "tamadactl switchover $1 --force --strict"
+  settle db1 $((${#members[@]} - 1))
+}
+
+ran_every_command_of() { # PAGE
+  diff <(sed -n '/^```sh/,/^```$/p' "$1" | grep -v '^```' | sort) <(sort "$work/commands-run") || fail "$1 has other commands."
+  : >"$work/commands-run"
+}
+
+follow_the_configuration_page() {
+  local heading
+  for heading in 'Change the dynamic configuration' 'Restart for a parameter' "Edit a host's file" Reload \
+    'See which layer decides a setting' 'Keep it in git'; do
+    run_as_printed "$heading" $configuration_page
+    settle db1 1
+  done
+  [ "$(sql db1 'show effective_io_concurrency') $(sql db2 'show work_mem')" = '200 32MB' ] || fail "A change is not in force."
+
+  quietly db1 'tamadactl edit-config --force -p work_mem=lots'
+  commands_under 'See what is not in force' $configuration_page >>"$work/commands-run"
+  await "doctor reports the value on both members" reports_the_invalid_value
+  quietly db1 'tamadactl apply cluster.yml'
+  ran_every_command_of $configuration_page
+}
+
+reports_the_invalid_value() {
+  on_terminal db1 "$(commands_under 'See what is not in force' $configuration_page)" >"$work/output" || true
+  [ "$(grep -c 'db[12].*work_mem' "$work/output")" -ge 2 ]
+}
+
+follow_the_security_page() {
+  local heading
+  for heading in 'Allow a client' 'Change a password' 'Renew a certificate'; do run_as_printed "$heading" $security_page; done
+  quietly db1 "tamadactl hba remove 'hostssl app app 10.20.0.0/24 scram-sha-256'"
+  ran_every_command_of $security_page
+}
+
+served_certificate() { on db1 "openssl s_client -connect $1 </dev/null 2>/dev/null | openssl x509 -noout -serial"; }
+serves_another_certificate() { [ "$(served_certificate "$1")" != "$2" ]; } # ADDRESS SERIAL
+
+renew_the_certificates() {
+  local before server name
+  before=$(served_certificate 10.0.0.2:8008) server=$(postmaster db2)
+  task 'Renew the certificates' 1
+  await "db2 has a new certificate" serves_another_certificate 10.0.0.2:8008 "$before"
+  [ "$(postmaster db2)" = "$server" ] || fail "The renewal restarted PostgreSQL."
+  for name in db1 witness; do
+    copy_renewed $name
+    quietly "${container[$name]}" "tamada init install --start $name"
+  done
+}
+
+# The container returns as a machine that has only the packages.
+lose_for_good() { # CONTAINER
+  power_off "$1"
+  rm -rf "$work/$1"/root/{etc/tamada,var/lib/{postgresql,tamada}/main,root/{db2,witness}} \
+    "$work/$1"/root/etc/systemd/system/{tamada*,multi-user.target.wants/tamada*}
+  boot "$1"
+}
+
+replace_dead_hosts() {
+  lose_for_good db2
+  task 'Replace a dead host' 1
+  healthy db1
+  lose_for_good db3
+  sed 's/db2/witness/g' $day_two_page >"$work/for-the-witness.md"
+  cp "$work/commands-run"{,.kept}
+  run_as_printed 'Replace a dead host' "$work/for-the-witness.md"
+  mv "$work/commands-run"{.kept,}
+  healthy db1
+}
+
+# The two members are the only voters by now, so the leader may demote itself before it stops.
+leave_tamada() {
+  local host=db1
+  run_as_printed 'Leave Tamada'
+  commands_under 'Register the database with Debian' | tee -a "$work/commands-run" >"$work/$host/root/root/leave"
+  quietly_on_terminal "$host" 'cd /; bash -e /root/leave'
+  quietly "$host" 'apt remove tamada'
+  power_off "$host"
+  boot "$host"
+  await "the server accepts a client's commit after a boot" on app \
+    "PGPASSWORD='change me' timeout 10 /usr/lib/postgresql/15/bin/psql -h 10.0.0.1 -U app postgres -c 'insert into beat values (0)'"
+  [ "$(sql "$host" 'select count(*) from pg_replication_slots')" = 0 ] || fail "A slot is left."
+}
+
 day_two() {
-  local host verifier="select rolpassword from pg_authid where rolname = 'replicator'" before
+  local host page verifier="select rolpassword from pg_authid where rolname = 'replicator'" before run_line=quietly_on_terminal
   make_a_cluster_with_a_past
   start_client_and_webhook
+
+  : >"$work/commands-run"
+  follow_the_configuration_page
+  follow_the_security_page
+  commands_under 'Day two' >"$work/commands-run"
 
   task 'Allow or remove clients' 1
   printed 10.20.0.0/24
   task 'Change a parameter' 1
   task 'Get notified' 1
-  printed failover
   quietly app 'grep -F \"text\" notified'
   before=$(sql "$leader" "$verifier")
   task 'Rotate a password' 1
   [ "$(sql "$leader" "$verifier")" != "$before" ] || fail "The password is unchanged."
+  task 'Find the logs' 1
+  printed failover
+  switch_over '--candidate db1'
+  task 'Reboot a host' 1
+  [ "$leader" = db2 ] || fail "db1 is still the leader."
+  run_as_printed 'Stop and start everything'
+  await "the client commits" has_committed_since "$(commits)"
+  settle db1 1
+  [ "$leader" = db2 ] || fail "The replica has taken over."
+  renew_the_certificates
+  switch_over '--leader db2'
+  before=$(on db2 "stat -c %w $data/PG_VERSION")
+  task 'Rebuild a replica' 1
+  [ "$(on db2 "stat -c %w $data/PG_VERSION")" != "$before" ] || fail "db2 was not cloned again."
+  replace_dead_hosts
+
+  members+=(db3)
   task 'Add a host' 2
   [ "$(sql db4 'show shared_buffers')" = 256MB ] || fail "The new host lacks the changed parameter."
   task 'Remove a host or a witness' 2
@@ -145,8 +285,7 @@ day_two() {
   await "the three members vote" on db1 'test "$(tamadactl store status | grep -cE "\| (Leader|Voter) ")" = 3'
 
   before=$(on db2 "stat -c %w $data/PG_VERSION")
-  if [ "$leader" = db2 ]; then await "the switchover succeeds" on db1 'tamadactl switchover --force | grep Successfully'; fi
-  settle db1 2
+  switch_over '--leader db2'
   quietly db2 'ip address delete 10.0.0.2/24 dev ens3; ip address add 10.0.0.12/24 dev ens3'
   task 'Change an address' 2 '10.0.0.12 .*streaming'
   [ "$(on db2 "stat -c %w $data/PG_VERSION")" = "$before" ] || fail "db2 was cloned again."
@@ -154,10 +293,7 @@ day_two() {
   task "Upgrade PostgreSQL's minor version" 2
   for host in db1 db2 db4; do quietly "$host" "test /proc/$(postmaster "$host")/exe -ef /usr/lib/postgresql/15/bin/postgres"; done
   task 'Check the result' 2
-
-  sed -n '/^```sh/,/^```$/p' $day_two_page | grep -v '^```' | diff - "$work/commands-run" || fail "The page has other commands."
   quietly app 'grep switchover notified'
-  no_commit_is_lost
 
   # A host that was removed while it was off stays out, and systemd does not restart its agent.
   power_off db4
@@ -168,4 +304,11 @@ day_two() {
   boot db4
   await "the removed agent has exited" on db4 'journalctl -u tamada -n 10 | grep "removed from" && systemctl show tamada | grep -x SubState=dead'
   quietly db4 '! pgrep -x postgres'
+
+  members=(db1 db2)
+  switch_over '--candidate db1'
+  leave_tamada
+  no_commit_is_lost
+  ran_every_command_of $day_two_page
+  for page in $day_two_page $configuration_page $security_page; do shows_what_was_printed "$page"; done
 }
