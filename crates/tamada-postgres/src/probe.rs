@@ -487,15 +487,18 @@ impl Postgres {
         Ok(timeline)
     }
 
-    /// Updates the state when a start that outlasted its job has succeeded or failed.
+    /// Updates the state when a start that outlasted its job, or an operator's, has succeeded or failed.
     async fn update_start_state(&self, answers: &Probe) {
         if self.is_busy() {
             // The running job sets the state itself.
             return;
         }
         let starting = self.state().is_starting();
+        let was_down = matches!(self.state(), State::Stopped | State::StartFailed | State::RestartFailed);
         match answers {
             Probe::Live(_) if starting => self.on_started().await,
+            // Without a postmaster, the answer is older than the stop.
+            Probe::Live(_) if was_down && self.postmaster().is_some() => self.set_state(State::Running),
             Probe::Skipped if starting => self.set_state(State::StartFailed),
             Probe::Rejecting if self.state() == State::Running => self.set_state(State::Starting),
             Probe::Live(_) | Probe::Skipped | Probe::Rejecting | Probe::Failed { .. } => {}

@@ -7,7 +7,18 @@ use tamada_model::*;
 use tamada_postgres::{JobHandle, JobProgress, ProbeOptions, RunningPrimary};
 use tamada_process::table;
 
-use crate::node::{Node, TIMEOUT, fast_stop, signal, until_suspended};
+use crate::node::{Node, TIMEOUT, bin_dir, fast_stop, signal, until_suspended};
+
+#[tokio::test]
+async fn a_server_that_is_started_by_hand_is_running() {
+    let node = Node::primary("a").await;
+    node.run(Job::Stop(fast_stop())).await;
+    assert_eq!(node.probe().await.state, State::Stopped);
+    let mut pg_ctl = std::process::Command::new(bin_dir().join("pg_ctl"));
+    pg_ctl.args(["start", "-s", "-D"]).arg(&node.config.data_dir).arg("-l").arg(node.dir().join("by-hand.log"));
+    assert!(pg_ctl.status().unwrap().success());
+    node.until("the state follows the server", |facts| facts.state == State::Running).await;
+}
 
 #[tokio::test]
 async fn fast_stop_reports_the_end_of_wal() {
