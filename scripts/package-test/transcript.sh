@@ -6,9 +6,10 @@ transcribe() { tee -a "$work/transcript"; }
 # The manual shows what a terminal of 100 columns gets. ANSWERS are typed at the prompts, a line each.
 on_terminal() { # HOST COMMAND [ANSWER…]
   local command
-  printf -v command %q "stty cols 100 rows 200; $2"
+  printf -v command %q "stty cols 100 rows 200; sudo() { command sudo --preserve-env=PAGER \"\$@\"; }; $2"
   on "$1" "{ for answer in ${*:3}; do sleep 3; echo \$answer; done; } |
-    TERM=xterm NO_COLOR=1 PAGER=cat SHELL=/bin/bash script --quiet --return --command $command /dev/null" | tr -d '\r' | transcribe
+    TERM=xterm NO_COLOR=1 PAGER=cat SHELL=/bin/bash timeout 900 script --quiet --return --command $command /dev/null" |
+    tr -d '\r' | transcribe
 }
 
 shows_what_was_printed() { # PAGE [HEADING…]
