@@ -1,11 +1,42 @@
 # shellcheck shell=bash disable=SC2016,SC2154
-# From no backups to a verified one, a dropped table, and a major upgrade, with the manual's commands, while a client
-# writes. scenarios.sh sources this after day-two.sh.
+# Runs the manual's pages "Backups", "Restore a table" and "Major upgrades" while a client writes, and checks the output
+# that they show. scenarios.sh sources this after day-two.sh.
 
 . scripts/test-servers.sh
 
 # The first command of a page of the manual that matches the pattern.
 manual() { sed -n '/^ *```sh/,/^ *```$/p' "docs/operate/$1.md" | grep -E -m 1 -- "$2"; }
+
+# Like `on_terminal`, but types each `y` only once its question is there: the echo of an early one lands in another line.
+confirming() { # HOST COMMAND
+  local command answered=0 screen=$work/screen
+  printf -v command %q "stty cols 100 rows 200; $2"
+  quietly "$1" 'mkfifo keys'
+  : >"$screen"
+  on "$1" "TERM=xterm NO_COLOR=1 SHELL=/bin/bash script --quiet --return --command $command /dev/null 0<>keys" >"$screen" &
+  while kill -0 $! 2>/dev/null; do
+    if [ "$(grep -cF '[y/N]' "$screen")" -gt $answered ]; then
+      quietly "$1" 'echo y >keys'
+      answered=$((answered + 1))
+    fi
+    sleep 0.2
+  done
+  quietly "$1" 'rm keys'
+  tr -d '\r' <"$screen" | transcribe >"$work/output"
+  wait $! || fail "On $1, \`$2\` failed: $(<"$work/output")"
+}
+
+# Creates the table `orders`, and drops it by mistake. Sets `moment` to a time in between.
+drop_the_orders() {
+  settle db1 1
+  sql "$leader" 'create table orders as select generate_series(1, 1000)' >/dev/null
+  # A target must be in a later second than the last backup's end.
+  moment=$(sql "$leader" "select date_trunc('second', clock_timestamp()) from pg_sleep(2)")
+  sql "$leader" 'drop table orders' >/dev/null
+}
+
+at_the_moment() { manual "$@" | sed "s/'.*'/'$moment'/"; } # PAGE PATTERN
+has_the_orders() { [ "$(sql "$1" 'select count(*) from orders')" = 1000 ] || fail "$1 lacks the table's rows."; }
 
 # A container sees only what was mounted before it booted. Debian 12 has neither PostgreSQL 18 nor a pgBackRest for it.
 provide_repository_and_programs() { # HOST
@@ -20,33 +51,47 @@ provide_repository_and_programs() { # HOST
   boot "$1"
 }
 
-backups_and_a_major_upgrade() {
-  local host moment
-  for host in db1 db2; do provide_repository_and_programs "$host"; done
-  make_a_cluster_with_a_past
-  start_client_and_webhook
-
-  quietly db1 "$(manual backups 'setup --repo /') --force"
-  quietly db1 "$(manual backup-schedule 'backups verify')"
+set_up_backups() {
+  local page=docs/operate/backups.md heading
+  confirming db1 "$(manual backups 'setup --repo /')"
+  for heading in 'Verify a backup' 'Take a backup now' 'List the backups'; do
+    quietly_on_terminal db1 "$(commands_under "$heading" $page)"
+  done
+  # On a terminal, edit-config would wait in its pager.
+  quietly db1 "$(commands_under 'Change the schedule or the retention' $page)"
   expect db2 'tamadactl backups' 'restored on'
+}
 
-  settle db1 1
-  sql "$leader" 'create table orders as select generate_series(1, 1000)' >/dev/null
-  moment=$(sql "$leader" 'select now()')
-  sql "$leader" 'drop table orders' >/dev/null
-  quietly "$leader" "$(manual restore-a-table --beside | sed "s/'.*'/'$moment'/")"
-  quietly "$leader" "$(sed -n '/^copy=/,/pg_restore/ { s/DATABASE/postgres/; s/TABLE/orders/; p }' docs/operate/restore-a-table.md)"
-  [ "$(sql "$leader" 'select count(*) from orders')" = 1000 ] || fail "The table has not come back."
-  quietly db1 "$(manual restore-a-table --discard)"
+restore_a_table() {
+  drop_the_orders
+  quietly_on_terminal "$leader" "$(at_the_moment restore-a-table --beside)"
+  quietly_on_terminal "$leader" "cd /; $(commands_under 'Copy the table back' docs/operate/restore-a-table.md)"
+  has_the_orders "$leader"
+  quietly_on_terminal db1 "$(manual restore-a-table --discard)"
+}
 
+upgrade_to_18() {
+  local host
   for host in db1 db2; do quietly "$host" "ln -s $cache/postgresql-18 /usr/lib/postgresql/18"; done
-  on db1 "$(manual major-upgrade 'upgrade --to 18$') --force"
-  quietly db1 "$(manual major-upgrade --finalize) --force"
+  quietly_on_terminal db1 "$(manual major-upgrade --check)"
+  confirming db1 "$(manual major-upgrade 'upgrade --to 18$')"
+  confirming db1 "$(manual major-upgrade --finalize)"
   settle db1 1
   for host in db1 db2; do expect "$host" "sudo -u postgres psql -c 'select version()'" 'PostgreSQL 18'; done
   has_own_memory db1 db2
-  quietly db1 "$(manual backup-schedule 'backups verify')"
+  quietly db1 "$(manual backups 'backups verify')"
+}
+
+backups_and_a_major_upgrade() {
+  local host page
+  for host in db1 db2; do provide_repository_and_programs "$host"; done
+  make_a_cluster_with_a_past
+  start_client_and_webhook
+  set_up_backups
+  restore_a_table
+  upgrade_to_18
   healthy db1
   await "the client commits" has_committed_since "$(commits)"
   no_commit_is_lost
+  for page in backups restore-a-table major-upgrade; do shows_what_was_printed docs/operate/$page.md; done
 }

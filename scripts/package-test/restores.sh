@@ -1,8 +1,7 @@
 # shellcheck shell=bash disable=SC2016,SC2154
-# Runs the manual's pages "Drills and staging" and "Disaster recovery" as printed. scenarios.sh sources this after
-# day-two.sh and backups.sh.
+# Runs the manual's pages "Point-in-time recovery", "Disaster recovery" and "Staging copies" as printed, and checks the
+# output that they show. scenarios.sh sources this after day-two.sh and backups.sh.
 
-drills_page=docs/operate/drills.md
 recovery_page=docs/operate/disaster-recovery.md
 
 provide_repository() { # HOST [MOUNT OPTION]
@@ -16,19 +15,35 @@ provide_repository() { # HOST [MOUNT OPTION]
   boot "$1"
 }
 
-on_the_spare_host() { quietly db4 "$(commands_under "$1" $drills_page)"; }
-has_the_orders() { [ "$(sql "$1" 'select count(*) from orders')" = 1000 ] || fail "$1 lacks the table's rows."; }
+# The first recovery is aborted at its target, and the second one is confirmed.
+a_point_in_time_recovery() {
+  local command
+  drop_the_orders
+  command=$(at_the_moment point-in-time-recovery --target-time)
+  quietly_on_terminal db1 "$command --dry-run"
+  expect db1 "printf '%s\n' y n | $command" 'was not promoted'
+  confirming db1 "$(manual point-in-time-recovery --abort)"
+  settle db1 1
+  [ -z "$(sql "$leader" "select to_regclass('orders')")" ] || fail "The abort has not brought the present data back."
+  healthy db1
+  confirming db1 "$command"
+  settle db1 1
+  has_the_orders "$leader"
+  healthy db1
+}
+
+on_the_spare_host() { quietly_on_terminal db4 "set -e; $(commands_under "$1" $recovery_page)"; }
 
 a_drill() {
   on_the_spare_host 'Make a copy'
   settle db4 0
-  on_the_spare_host 'Check it'
+  on_the_spare_host 'Check the copy'
   has_the_orders db4
   has_own_memory db4
   [ "$(sql db4 'show max_worker_processes')" = 0 ] || fail "The copy is not isolated."
-  on_the_spare_host 'Let its jobs run'
+  quietly db4 "$(commands_under 'Let its jobs run' docs/operate/drills.md)"
   [ "$(sql db4 'show max_worker_processes')" != 0 ] || fail "The copy is still isolated."
-  on_the_spare_host 'Remove or refresh it'
+  on_the_spare_host 'Remove the copy'
 }
 
 # The former hosts keep their files under other names, so that they can return.
@@ -65,16 +80,18 @@ the_original_returns() {
 }
 
 drills_and_disasters() {
-  local host
+  # shellcheck disable=SC2034 # run_as_printed reads it
+  local host run_line=quietly_on_terminal
   for host in db1 db2; do provide_repository "$host"; done
   make_a_cluster_with_a_past
   provide_repository db4 --read-only
   quietly db1 "$(manual backups 'setup --repo /') --force"
-  settle db1 1
-  sql "$leader" 'create table orders as select generate_series(1, 1000)' >/dev/null
+  a_point_in_time_recovery
   quietly db1 'tamadactl backup --type incr; tamadactl edit-config --force -p temp_buffers=9MB'
   a_drill
   healthy db1
   a_disaster
   the_original_returns
+  shows_what_was_printed docs/operate/point-in-time-recovery.md
+  shows_what_was_printed $recovery_page
 }
