@@ -39,6 +39,9 @@ as_root env SUITE=trixie ANSIBLE_BIN="$ansible/bin" SCENARIOS=with_ansible scrip
 as_root env SUITE=trixie SCENARIOS=with_zabbix scripts/package-test/containers.sh "$dist"
 
 if conda_program >/dev/null; then
+  # The scenarios have no network.
+  as_root env PATH="$PATH" bash -ec '. scripts/lib.sh; . scripts/test-servers.sh
+    conda_install postgresql-18 postgresql=18; find_new_pgbackrest'
   for scenario in backups_and_a_major_upgrade drills_and_disasters; do
     as_root env PATH="$PATH" SCENARIOS=$scenario scripts/package-test/containers.sh "$dist"
   done
