@@ -9,7 +9,7 @@ ansible_page=$PWD/docs/start/timescaledb.md
 # Every run is verbose, and its output is kept for the search for secrets.
 try_on_control() { # COMMANDS
   (cd "$HOME" && ANSIBLE_VERBOSITY=3 ANSIBLE_DIFF_ALWAYS=1 bash -ec "$1") </dev/null 2>&1 |
-    tee -a "$work/all-output" >"$work/printed"
+    tee -a "$work/all-output" | transcribe >"$work/printed"
 }
 
 last_output() { grep -v '^<' "$work/printed" | tail -n 80; }
@@ -101,6 +101,7 @@ changed_only_the_readers_lines() {
 
 deploy_in_one_command() {
   section Deploy
+  shows_what_was_printed "$ansible_page"
   printed 'restored on'
   changed_only_the_readers_lines
   section 'Create a database'
