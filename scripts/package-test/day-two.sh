@@ -184,7 +184,7 @@ follow_the_configuration_page() {
 
 reports_the_invalid_value() {
   on_terminal db1 "$(commands_under 'See what is not in force' $configuration_page)" >"$work/output" || true
-  [ "$(grep -c 'db[12].*work_mem' "$work/output")" -ge 2 ]
+  grep -F 'db1, db2 could not apply work_mem' "$work/output"
 }
 
 follow_the_security_page() {
