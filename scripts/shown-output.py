@@ -5,7 +5,7 @@
 
 Shown output is a `text` block right after an `sh` block, in the whole page or under the given headings. Each of its lines
 must have been printed, apart from numbers and layout: times, positions, sizes and the leader differ from run to run.
-A line `…` stands for lines that the page leaves out.
+Ports and Tamada's version must be equal. A line `…` stands for lines that the page leaves out.
 """
 
 import re
@@ -13,6 +13,7 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
+FIXED = r"(?<![\d.])0\.\d\.\d(?![.\d])|(?<=[:= ])(2222|543[23]|6432|8008)\b"
 VARYING = [
     (r"\x1b\[[0-9;?]*[A-Za-z]", ""),  # colours
     (r"\b[0-9A-F]+/[0-9A-F]+\b|\b[0-9A-F]{24}\b|\b[0-9a-f]{12,}\b", "0"),  # positions, segments, IDs
@@ -24,6 +25,7 @@ VARYING = [
 
 
 def comparable(text: str) -> str:
+    text = re.sub(FIXED, lambda fixed: fixed[0].translate(str.maketrans("0123456789", "ghijklmnop")), text)
     for pattern, replacement in VARYING:
         text = re.sub(pattern, replacement, text)
     return text.strip()
@@ -46,13 +48,19 @@ def shown_lines(page: str) -> Iterator[tuple[int, str, str]]:
 
 
 def main(path: str, *headings: str) -> str | None:
-    printed = comparable(sys.stdin.read())
+    output = sys.stdin.read()
+    joined, lines = comparable(output), set(map(comparable, output.splitlines()))
+
+    def was_printed(text: str) -> bool:
+        """A sentence can wrap elsewhere. A bare number would be found in any line, so it must be one by itself."""
+        return comparable(text) in (joined if re.search("[A-Za-z]", text) else lines)
+
     shown = [line for line in shown_lines(Path(path).read_text()) if not headings or line[1] in headings]
     if without_output := set(headings) - {heading for _, heading, _ in shown}:
         return f"{path} shows no output under {', '.join(sorted(without_output))}."
     if not shown:
         return f"{path} shows no output."
-    missing = [f"{path}:{number}: not printed: {text}" for number, _, text in shown if comparable(text) not in printed]
+    missing = [f"{path}:{number}: not printed: {text}" for number, _, text in shown if not was_printed(text)]
     return "\n".join(missing) or None
 
 

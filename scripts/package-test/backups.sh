@@ -13,7 +13,7 @@ confirming() { # HOST COMMAND
   printf -v command %q "stty cols 100 rows 200; $2"
   quietly "$1" 'mkfifo keys'
   : >"$screen"
-  on "$1" "TERM=xterm NO_COLOR=1 SHELL=/bin/bash script --quiet --return --command $command /dev/null 0<>keys" >"$screen" &
+  on "$1" "TERM=xterm NO_COLOR=1 PAGER=cat SHELL=/bin/bash timeout 900 script --quiet --return --command $command /dev/null 0<>keys" >"$screen" &
   while kill -0 $! 2>/dev/null; do
     if [ "$(grep -cF '[y/N]' "$screen")" -gt $answered ]; then
       quietly "$1" 'echo y >keys'

@@ -262,7 +262,7 @@ day_two() {
   task 'Rotate a password' 1
   [ "$(sql "$leader" "$verifier")" != "$before" ] || fail "The password is unchanged."
   task 'Find the logs' 1
-  printed failover
+  printed 'failover from'
   switch_over '--candidate db1'
   task 'Reboot a host' 1
   [ "$leader" = db2 ] || fail "db1 is still the leader."

@@ -187,7 +187,7 @@ fn follow_the_quick_start(layout: Layout) {
     }
     assert_eq!(index_of(&hosts.wait_for_replicas(other, standbys)), next);
     hosts.wait_until_healthy(leader);
-    wait("the failover is an event", || hosts.succeeds(next, events).find("failover"));
+    wait("the failover is an event", || hosts.succeeds(next, events).find("failover from"));
     open_the_dashboard(&hosts, &report);
     if has_vip {
         let printed = [report, created, hosts.succeeds(other, psql), reply].concat();
