@@ -228,9 +228,12 @@ patch_under_writes() {
 # Kills the playbook and its children as soon as the command succeeds.
 interrupt_deploy() { # COMMAND…
   local group
-  (cd "$HOME" && exec setsid bash -c "$(playbook deploy)") </dev/null >/dev/null 2>&1 &
+  (cd "$HOME" && exec setsid timeout 900 bash -c "$(playbook deploy)") </dev/null >"$work/printed" 2>&1 &
   group=$!
-  await "the playbook is under way" "$@"
+  until "$@" >/dev/null 2>&1; do
+    kill -0 "$group" 2>/dev/null || fail "The playbook ended before \`$*\` held: $(last_output)"
+    sleep 0.5
+  done
   kill -TERM -- "-$group"
   wait "$group" || true
 }
