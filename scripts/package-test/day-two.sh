@@ -18,8 +18,6 @@ commands_under() { # HEADING [PAGE]
     "${2:-$day_two_page}"
 }
 
-quietly_on_terminal() { on_terminal "$@" >"$work/output" 2>&1 || fail "On $1, \`$2\` failed: $(<"$work/output")"; }
-
 run_as_printed() { # HEADING [PAGE]
   local line name pid
   : >"$work/printed"

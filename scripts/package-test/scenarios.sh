@@ -79,27 +79,25 @@ while_paused() { # COMMAND; runs on the leader
 
 for_this_machine() { sed "s/amd64/$(dpkg --print-architecture)/"; }
 
-as_shown() { on_terminal "$@" >"$work/output" 2>&1 || fail "On $1, \`$2\` failed: $(<"$work/output")"; }
-
 # Two databases, a witness and a virtual IP. The README has the same commands.
 follow_the_quick_start() {
   local host lost survivor
   for host in db1 db2; do quietly "$host" "$(quick_start '# on each database host' | for_this_machine)"; done
   quietly db3 "$(quick_start '# on the witness' | for_this_machine); ! id postgres"
-  as_shown db1 "$(quick_start 'init --name')"
+  quietly_on_terminal db1 "$(quick_start 'init --name')"
   copy db2 db2
   copy db3 witness
-  for host in db1 db2; do as_shown "$host" "$(quick_start "# on $host")"; done
-  as_shown db3 "$(quick_start 'install --start witness')"
+  for host in db1 db2; do quietly_on_terminal "$host" "$(quick_start "# on $host")"; done
+  quietly_on_terminal db3 "$(quick_start 'install --start witness')"
   settle db1 1
   healthy db2
   await "the leader has the virtual IP" has_vip "$leader"
-  as_shown db1 "$(quick_start 'tamadactl list')"
+  quietly_on_terminal db1 "$(quick_start 'tamadactl list')"
   # The disk of the machine that runs the test is not the cluster's fault.
-  as_shown db1 "$(quick_start 'tamadactl doctor') --ignore disk-space-low --ignore disk-inodes-low"
-  as_shown "$leader" "$(quick_start 'create user')"
-  as_shown "$(other_than "$leader")" "$(quick_start PGPASSWORD)"
-  as_shown db1 "$(quick_start 'tamadactl switchover')"
+  quietly_on_terminal db1 "$(quick_start 'tamadactl doctor') --ignore disk-space-low --ignore disk-inodes-low"
+  quietly_on_terminal "$leader" "$(quick_start 'create user')"
+  quietly_on_terminal "$(other_than "$leader")" "$(quick_start PGPASSWORD)"
+  quietly_on_terminal db1 "$(quick_start 'tamadactl switchover')"
   settle db1 1
   healthy db1
 
@@ -109,13 +107,13 @@ follow_the_quick_start() {
   ip -n "$lost" address flush to 10.0.0.10
   await "a client reaches a new primary" on "$survivor" "$(quick_start PGPASSWORD)"
   await "$lost is no longer listed" is_complete "$survivor" 0
-  as_shown "$survivor" "$(quick_start 'tamadactl list')"
+  quietly_on_terminal "$survivor" "$(quick_start 'tamadactl list')"
   boot "$lost"
   settle "$survivor" 1
   [ "$leader" = "$survivor" ] || fail "$lost is still the leader."
   healthy "$survivor"
-  as_shown "$survivor" "$(quick_start 'tamadactl events')"
-  as_shown db3 'tamada --version'
+  quietly_on_terminal "$survivor" "$(quick_start 'tamadactl events')"
+  quietly_on_terminal db3 'tamada --version'
   shows_what_was_printed docs/start/install.md
   shows_what_was_printed $quick_start_page
   shows_what_was_printed docs/start/concepts.md

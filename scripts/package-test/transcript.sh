@@ -12,6 +12,8 @@ on_terminal() { # HOST COMMAND [ANSWER…]
     tr -d '\r' | transcribe
 }
 
+quietly_on_terminal() { on_terminal "$@" >"$work/output" 2>&1 || fail "On $1, \`$2\` failed: $(<"$work/output")"; }
+
 shows_what_was_printed() { # PAGE [HEADING…]
   scripts/shown-output.py "$@" <"$work/transcript" || fail "$1 shows output that its commands have not printed."
 }
