@@ -31,8 +31,8 @@ target=${CARGO_TARGET_DIR:-target}
 out=$(realpath -m "${DIST_DIR:-$target/dist${cross:+-$architecture}}")
 maintainer=${DIST_MAINTAINER:-Local build <nobody@tamada.invalid>}
 version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)
-patroni_version=$(sed -n 's/.* const COMPATIBLE: .* = "\(.*\)";/\1/p' crates/tamada-model/src/version.rs)
-[ -n "$patroni_version" ] || fail "crates/tamada-model/src/version.rs has no constant COMPATIBLE."
+patroni_version=$(sed -n 's/.* const COMPATIBLE: .* = "\(.*\)";/\1/p' crates/decide/tamada-model/src/version.rs)
+[ -n "$patroni_version" ] || fail "crates/decide/tamada-model/src/version.rs has no constant COMPATIBLE."
 homepage=${DIST_HOMEPAGE:-}
 # The same commit and binary give the same files.
 SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct 2>/dev/null || date +%s)}
@@ -51,7 +51,7 @@ stage_common() { # DIR
   install -D -m 644 packaging/sysusers.conf "$1/lib/sysusers.d/tamada.conf"
   "$DIST_MANPAGES_BINARY" "$share"
   gzip -9n "$share"/man/man1/*
-  install -D -m 644 -t "$share/tamada" crates/tamada-api/openapi.yaml packaging/{cluster.schema.json,needrestart.conf}
+  install -D -m 644 -t "$share/tamada" crates/base/tamada-api/openapi.yaml packaging/{cluster.schema.json,needrestart.conf}
   install -D -m 644 -t "$share/tamada/monitoring" monitoring/{alerts.yml,grafana-dashboard.json,zabbix-template.yaml}
   install -D -m 755 -t "$share/tamada/vip" packaging/vip/*
   install -D -m 644 -t "$doc/examples" packaging/tamada.sample.yml packaging/systemd/vip.conf

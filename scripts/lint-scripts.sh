@@ -8,7 +8,7 @@ cd "$(dirname "$0")/.."
 exempt=(
   .ci/run
   scripts/{chaos,demo,lib,need,soak,test}.sh
-  crates/tamada-ctl/tests/cases/record.py
+  crates/commands/tamada-ctl/tests/cases/record.py
 )
 
 shell=() python=() typed=()

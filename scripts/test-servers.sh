@@ -201,7 +201,7 @@ keep_clusters_in_memory() {
   fi
 }
 
-# Makes the directory TAMADA_TEST_SHARED (crates/tamada/tests/it/shared.rs), which the caller removes.
+# Makes the directory TAMADA_TEST_SHARED (crates/agent/tamada/tests/it/shared.rs), which the caller removes.
 share_with_clusters() { # BINARY
   TAMADA_TEST_SHARED=$(mktemp -d)
   export TAMADA_TEST_SHARED

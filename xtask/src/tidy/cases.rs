@@ -6,8 +6,8 @@
 use super::Violation;
 use super::tree::Tree;
 
-const CORE: &str = "crates/tamada-core/";
-const CASES: &str = "crates/tamada-core/src/cases/";
+const CORE: &str = "crates/decide/tamada-core/";
+const CASES: &str = "crates/decide/tamada-core/src/cases/";
 
 pub fn check(tree: &Tree) -> Vec<Violation> {
     let readers: Vec<&str> = tree.files(CORE, ".rs").map(|(_, text)| text).collect();
@@ -30,19 +30,22 @@ mod tests {
     use super::super::violations;
     use super::*;
 
-    const CASE: (&str, &str) = ("crates/tamada-core/src/cases/race.txt", "# a case");
+    const CASE: (&str, &str) = ("crates/decide/tamada-core/src/cases/race.txt", "# a case");
 
     #[test]
     fn a_case_that_nobody_reads_is_dead() {
         assert_eq!(violations(check, &[CASE]).len(), 1);
-        let other = ("crates/tamada-core/src/cases.rs", "include_str!(\"cases/embrace.txt\")");
+        let other = ("crates/decide/tamada-core/src/cases.rs", "include_str!(\"cases/embrace.txt\")");
         assert_eq!(violations(check, &[CASE, other]).len(), 1);
     }
 
     #[test]
     fn named_or_listed_it_lives() {
         for reader in ["include_str!(\"cases/race.txt\")", "check(\"race.txt\")", "fs::read_dir(\"src/cases\")"] {
-            assert!(violations(check, &[CASE, ("crates/tamada-core/src/lib.rs", reader)]).is_empty(), "{reader}");
+            assert!(
+                violations(check, &[CASE, ("crates/decide/tamada-core/src/lib.rs", reader)]).is_empty(),
+                "{reader}"
+            );
         }
     }
 

@@ -20,7 +20,7 @@ pub fn table(tree: &Tree) -> String {
     let test_modules: Vec<String> = tree.files("crates/", ".rs").flat_map(test_modules).collect();
     let mut crates: BTreeMap<&str, Figures> = BTreeMap::new();
     for (path, text) in tree.files("crates/", ".rs") {
-        let [_, name, folder, ..] = path.split('/').collect::<Vec<_>>()[..] else { continue };
+        let [_, _, name, folder, ..] = path.split('/').collect::<Vec<_>>()[..] else { continue };
         let is_in = |module: &String| path.strip_prefix(module).is_some_and(|rest| rest.starts_with(['.', '/']));
         let figures = crates.entry(name).or_default();
         figures.ignore_marks += text.lines().filter(|line| line.trim_start().starts_with("#[ignore")).count();
@@ -66,12 +66,12 @@ mod tests {
     fn tests_and_development_crates_are_not_shipped() {
         let lib = "mod a;\n#[cfg(test)]\nmod cases;\nmod cases_too;\n#[cfg(test)]\nmod tests {\n    fn f() {}\n}\n";
         let tree = Tree::of(&[
-            ("crates/tamada-x/src/lib.rs", lib),
-            ("crates/tamada-x/src/cases.rs", "1\n"),
-            ("crates/tamada-x/src/cases/more.rs", "1\n"),
-            ("crates/tamada-x/src/cases_too.rs", "1\n\n// Why.\n2\n3\n"),
-            ("crates/tamada-x/tests/it/main.rs", "#[test]\n#[ignore = \"make test-all\"]\n"),
-            ("crates/tamada-sim/src/lib.rs", "1\n"),
+            ("crates/base/tamada-x/src/lib.rs", lib),
+            ("crates/base/tamada-x/src/cases.rs", "1\n"),
+            ("crates/base/tamada-x/src/cases/more.rs", "1\n"),
+            ("crates/base/tamada-x/src/cases_too.rs", "1\n\n// Why.\n2\n3\n"),
+            ("crates/base/tamada-x/tests/it/main.rs", "#[test]\n#[ignore = \"make test-all\"]\n"),
+            ("crates/dev/tamada-sim/src/lib.rs", "1\n"),
         ]);
         let rows: Vec<String> =
             table(&tree).lines().skip(1).map(|row| row.split_whitespace().collect::<Vec<_>>().join(" ")).collect();

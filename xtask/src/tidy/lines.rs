@@ -41,8 +41,9 @@ pub fn check(tree: &Tree) -> Vec<Violation> {
 fn forbidden_text(path: &str, text: &str) -> Vec<Violation> {
     let mut violations = Vec::new();
     let mut may_read_clocks = ["/tests/", "/benches/", "/tests.rs", "/clock.rs"].iter().any(|part| path.contains(part));
-    let mut needs_runner =
-        SUPERVISED.iter().any(|name| path.starts_with(&format!("crates/{name}/src/"))) && !may_read_clocks;
+    let in_crate = |name: &str| path.split_once(&format!("/{name}/")).map(|(_, file)| file);
+    let in_source = |name: &str| in_crate(name)?.strip_prefix("src/");
+    let mut needs_runner = SUPERVISED.iter().any(|name| in_source(name).is_some()) && !may_read_clocks;
     let mut previous = "";
     for (index, line) in text.lines().enumerate() {
         may_read_clocks |= line == "mod tests {";
@@ -61,14 +62,14 @@ fn forbidden_text(path: &str, text: &str) -> Vec<Violation> {
         if !may_read_clocks {
             forbid(code, &CLOCKS, "only a file named clock.rs may read a clock");
         }
-        if path.strip_prefix("crates/tamada-ctl/src/").is_some_and(|file| !CTL_SLEEPERS.contains(&file)) {
+        if in_source("tamada-ctl").is_some_and(|file| !CTL_SLEEPERS.contains(&file)) {
             forbid(code, &SLEEPS, "a command waits with `Follower`, which has a limit and outlasts a DCS outage");
         }
         if needs_runner && !previous.trim_start().starts_with(BRIEF_TASK) {
             forbid(code, &SPAWNS, "use Runner::spawn, or say in a line above, `// Ends …`, what ends the task");
         }
         previous = line;
-        if path.starts_with("crates/tamada-core/") {
+        if in_crate("tamada-core").is_some() {
             forbid(code, &["async fn", "async {", "async move", "async |"], "the core never waits");
         }
     }
@@ -81,7 +82,7 @@ mod tests {
     use super::*;
 
     fn count(file: &str, text: &str) -> usize {
-        violations(check, &[(&format!("crates/tamada-{file}"), text)]).len()
+        violations(check, &[(&format!("crates/folder/tamada-{file}"), text)]).len()
     }
 
     #[test]

@@ -5,7 +5,7 @@ use super::Violation;
 use super::tree::Tree;
 
 const ROOT: &str = "clippy.toml";
-const CORE: &str = "crates/tamada-core/clippy.toml";
+const CORE: &str = "crates/decide/tamada-core/clippy.toml";
 
 pub fn check(tree: &Tree) -> Vec<Violation> {
     let mut violations = Vec::new();

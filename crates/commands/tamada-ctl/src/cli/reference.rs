@@ -1,0 +1,82 @@
+//! Generates the list of commands in `docs/reference/tamadactl.md` and the table of what may run during what, and checks
+//! that they are current.
+
+use clap::{Arg, Command};
+use tamada_model::{Action, Ongoing};
+
+const END: &str = "<!-- End of the generated part. -->\n";
+
+#[test]
+fn the_reference_page_is_current() {
+    let commands = sections(&mut super::definition("tamadactl"));
+    assert_current("docs/reference/tamadactl.md", "crates/commands/tamada-ctl/src/cli/commands.rs", &commands);
+}
+
+#[test]
+fn the_table_of_concurrent_operations_is_current() {
+    let row = |ongoing| {
+        let [refused, permitted] = [false, true].map(|is_permitted| {
+            let actions = Action::ALL.into_iter().filter(|action| action.permits(ongoing) == is_permitted);
+            actions.map(|action| format!("`{}`", action.command())).collect::<Vec<_>>().join(", ")
+        });
+        format!("| {} | {refused} | {permitted} |\n", heading(ongoing))
+    };
+    let table = format!("\n| While | Refused | Permitted |\n|---|---|---|\n{}", Ongoing::ALL.map(row).concat());
+    assert_current(
+        "docs/operate/concurrent-operations.md",
+        "crates/decide/tamada-model/src/operation/table.rs",
+        &table,
+    );
+}
+
+fn heading(ongoing: Ongoing) -> &'static str {
+    match ongoing {
+        Ongoing::Recovery => "a point-in-time recovery runs or waits",
+        Ongoing::UpgradeCheck => "`upgrade --check` runs",
+        Ongoing::UpgradePreparing => "an upgrade runs its checks",
+        Ongoing::UpgradeStopped => "an upgrade or a rollback has paused writes",
+        Ongoing::UpgradeFinishing => "an upgrade gathers statistics",
+        Ongoing::Reserve => "an upgrade keeps a reserve",
+        Ongoing::Unfinalized => "an upgrade waits to be finalized",
+        Ongoing::Leaving => "a removed member has not stopped yet",
+        Ongoing::Claimed => "a command holds the [claim](#the-claim)",
+    }
+}
+
+fn assert_current(name: &str, source: &str, generated: &str) {
+    let path = format!("{}/../../../{name}", env!("CARGO_MANIFEST_DIR"));
+    let begin = format!("<!-- Generated from {source}; do not edit. -->\n");
+    let page = std::fs::read_to_string(&path).unwrap();
+    let (before, rest) = page.split_once(&begin).expect("the page has the opening marker");
+    let (_, after) = rest.split_once(END).expect("the page has the closing marker");
+    let current = format!("{before}{begin}{generated}\n{END}{after}");
+    if std::env::var_os("UPDATE_DOCS").is_some() {
+        return std::fs::write(path, current).unwrap();
+    }
+    assert!(page == current, "{name} is stale; run `UPDATE_DOCS=1 cargo test -p tamada-ctl --lib`");
+}
+
+fn sections(command: &mut Command) -> String {
+    let usage = command.render_usage().to_string().replace("Usage: ", "");
+    let (name, about) = (command.get_bin_name().unwrap(), command.get_about().unwrap());
+    let mut text = format!("\n### {name}\n\n{about}.\n\n```text\n{usage}\n```\n");
+    let is_root = command.get_name() == "tamadactl";
+    let (arguments, options): (Vec<&Arg>, Vec<&Arg>) = command
+        .get_arguments()
+        .filter(|arg| arg.get_id() != "help" && (is_root || !arg.is_global_set()))
+        .partition(|arg| arg.is_positional());
+    let rows: String = arguments.into_iter().chain(options).map(row).collect();
+    if !rows.is_empty() {
+        text += &format!("\n| Argument | Meaning |\n|---|---|\n{rows}");
+    }
+    text + &command.get_subcommands_mut().map(sections).collect::<String>()
+}
+
+fn row(arg: &Arg) -> String {
+    let short = arg.get_short().filter(|_| arg.get_long().is_some()).map(|short| format!("-{short}"));
+    let aliases = arg.get_visible_aliases().into_iter().flatten().map(|alias| format!("--{alias}"));
+    let names: Vec<String> = short.into_iter().chain([arg.to_string()]).chain(aliases).collect();
+    let values: Vec<String> = arg.get_possible_values().iter().map(|value| format!("`{}`", value.get_name())).collect();
+    let values = if values.is_empty() { String::new() } else { format!(" Values: {}.", values.join(", ")) };
+    format!("| `{}` | {}.{values} |\n", names.join("`, `"), arg.get_help().unwrap())
+}
