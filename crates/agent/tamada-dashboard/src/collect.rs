@@ -13,7 +13,7 @@ use tamada_api::client::Client;
 use tamada_config::Layers;
 use tamada_diagnose::{DcsNodeHealth, Explanation, Inspector};
 use tamada_model::{Cluster, MemberName, Wall};
-use tamada_net::clock;
+use tamada_os::clock;
 use tamada_wire::backup_tasks::{BackupTasks, Task};
 use tamada_wire::code::ReportedCode;
 use tamada_wire::rest::MemberStatus;

@@ -23,7 +23,7 @@ use tamada_api::server::DashboardReply;
 use tamada_config::Layers;
 use tamada_model::citus::with_group_option;
 use tamada_model::{Mono, Report};
-use tamada_net::clock;
+use tamada_os::clock;
 use tamada_wire::events::EventList;
 use tokio::sync::watch;
 use tracing::subscriber::NoSubscriber;

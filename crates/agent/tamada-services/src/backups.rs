@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use tamada_dcs::{AuxiliaryKey, WriteResult};
 use tamada_model::{AgentId, Cluster, KeyVersion, Mono, Report, Versioned, WalPoint, Wall};
-use tamada_net::clock;
+use tamada_os::clock;
 use tamada_process::runner::AbortOnDrop;
 use tamada_wire::backup_tasks::{BackupTasks, Task};
 

@@ -57,7 +57,7 @@ pub fn view(citus: &Citus) -> CitusView {
 pub fn problems(citus: Citus) -> ProblemSource {
     Arc::new(move || {
         let lasting =
-            citus.findings().into_iter().filter(|finding| tamada_net::clock::mono().since(finding.since) >= TRANSIENT);
+            citus.findings().into_iter().filter(|finding| tamada_os::clock::mono().since(finding.since) >= TRANSIENT);
         Box::pin(std::future::ready(lasting.map(problem).collect::<Vec<_>>()))
     })
 }

@@ -9,7 +9,7 @@ use tamada_dcs::{Change, Dcs, claim, key, update};
 use tamada_diagnose::store::NodeStatuses;
 use tamada_model::document::boolean;
 use tamada_model::{Action, Claim, Cluster, LeavingNode, MemberName, Removal};
-use tamada_net::clock::{self, Deadline};
+use tamada_os::clock::{self, Deadline};
 use tamada_wire::rest::ClusterMode;
 
 use crate::Context;

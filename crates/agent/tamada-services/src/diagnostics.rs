@@ -25,7 +25,7 @@ use tamada_api::client::Client;
 use tamada_api::server::Inquiry;
 use tamada_config::Layers;
 use tamada_model::{Member, MemberName, Mono, PostgresConfig, Report, Unverified};
-use tamada_net::clock;
+use tamada_os::clock;
 use tamada_pgbouncer::PgBouncers;
 use tamada_postgres::{PgError, Postgres};
 use tamada_process::runner::Runner;

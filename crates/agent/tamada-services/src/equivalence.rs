@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_model::{Equivalence, Mono, PermanentSlot, Report, Wall};
-use tamada_net::clock::{self, Deadline};
+use tamada_os::clock::{self, Deadline};
 use tamada_postgres::{ClusterLibraries, Postgres, Survey};
 use tamada_wire::equivalence::{Comparison, Difference};
 use tokio::sync::watch;

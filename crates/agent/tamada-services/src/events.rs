@@ -23,7 +23,7 @@ use futures_util::future::join_all;
 use serde_json::{Value, json};
 use tamada_api::server::EventsRequest;
 use tamada_model::{Cluster, MemberName};
-use tamada_net::clock;
+use tamada_os::clock;
 use tamada_wire::events::{Channel, Event, EventList, EventsDocument, Kind, TestResult, one_line, word};
 use tokio::runtime::Handle;
 use tokio::sync::watch;

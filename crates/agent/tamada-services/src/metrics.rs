@@ -18,7 +18,7 @@ use tamada_api::metrics::{Histogram, Kind, Page};
 use tamada_core::DcsWrite;
 use tamada_dcs::WriteResult;
 use tamada_model::{Cluster, GuardStatus, MemberName, Mono, Now, PotentialLoss, Report};
-use tamada_net::clock;
+use tamada_os::clock;
 use tokio::sync::watch;
 
 use archive::Archive;

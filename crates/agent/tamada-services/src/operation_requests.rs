@@ -14,7 +14,7 @@ use tamada_model::{
     Action, Claim, Claims, Cluster, DcsConfig, MemberName, Ongoing, Operation, PitrRequest, Reply, Settings,
     UpgradeRequest,
 };
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 use tamada_wire::keys::{pitr_object, upgrade_object};
 
 /// A read and a write for each attempt of [`update`].
@@ -69,7 +69,7 @@ pub async fn upgrade(store: &dyn Dcs, dcs: &DcsConfig, request: &UpgradeRequest,
         None
     };
     serve(store, start, settings.retry_timeout, |cluster| {
-        let next = tamada_core::next_upgrade(request, cluster, settings, tamada_net::clock::now().wall);
+        let next = tamada_core::next_upgrade(request, cluster, settings, tamada_os::clock::now().wall);
         next.map(|upgrade| Operation::Upgrade(Box::new(upgrade)))
     })
     .await

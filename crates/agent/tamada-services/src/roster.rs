@@ -9,7 +9,7 @@ use std::time::Duration;
 use tamada_dcs::Dcs;
 use tamada_dcs::key::{self, Key};
 use tamada_model::{DcsConfig, Mono};
-use tamada_net::clock;
+use tamada_os::clock;
 
 use crate::Context;
 use crate::service::{Input, Round, Service, WriteProblem};

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tamada_config::Layers;
 use tamada_dcs::WriteResult;
 use tamada_model::Report;
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 use tamada_process::runner::{Runner, backoff};
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -162,7 +162,7 @@ impl<S: Service> Rounds<S> {
 #[cfg(test)]
 mod tests {
     use tamada_config::Environment;
-    use tamada_net::clock::Stopwatch;
+    use tamada_os::clock::Stopwatch;
     use tamada_wire::fixture;
 
     use super::*;

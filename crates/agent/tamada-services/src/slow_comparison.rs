@@ -13,7 +13,7 @@ use tamada_model::{
     Cluster, Divergence, HistoryEntry, Live, Lsn, Member, MemberName, PostgresFacts, Process, Role, Timeline,
     TimelineFingerprint, Upstream,
 };
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 use tokio::task::JoinSet;
 
 const TIMEOUT: Duration = Duration::from_secs(20);

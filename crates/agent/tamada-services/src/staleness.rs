@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tamada_api::client::Client;
 use tamada_model::{Lsn, Member, Mono, Report, Role};
-use tamada_net::clock::mono;
+use tamada_os::clock::mono;
 use tamada_postgres::Postgres;
 use tamada_router::{ReplicaWal, STALE_AFTER, WalHistory};
 use tamada_wire::rest::{MemberStatus, StatusView};

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tamada_dcs::{Change, key, update};
 use tamada_model::{Cluster, FollowUp, FollowUps, Operation, Report};
-use tamada_net::clock::{self, Deadline, Stopwatch};
+use tamada_os::clock::{self, Deadline, Stopwatch};
 
 use crate::Context;
 use crate::service::{Input, Next, Round, Service};

@@ -33,7 +33,7 @@ use tamada_core::{Agent, Event};
 use tamada_fence::capabilities;
 use tamada_fence::guard::AddressDeadlines;
 use tamada_model::{DcsConfig, DcsScope};
-use tamada_net::clock;
+use tamada_os::clock;
 use tamada_vip::{Capability, Desired, Keeper, VipError, VirtualIp};
 use tamada_wire::rest::StatusView;
 use tokio::sync::{mpsc, watch};

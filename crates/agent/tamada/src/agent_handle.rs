@@ -10,7 +10,7 @@ use tamada_api::server::{
 };
 use tamada_dashboard::Dashboard;
 use tamada_model::{CatalogDepth, Cluster, Document, Now, Progress, Reply, Report, Request, RestorePlan, Timeline};
-use tamada_net::clock;
+use tamada_os::clock;
 use tamada_postgres::Postgres;
 use tamada_services::backups::beside::Beside;
 use tamada_services::diagnostics::Collector;

@@ -159,7 +159,7 @@ impl Configuration {
 
     /// The configuration with which this member bootstraps a cluster from a repository.
     pub fn adopt_restored(&mut self, Restored { configuration, roles }: Restored) -> Change {
-        let generation = tamada_net::clock::now().wall.micros().unsigned_abs();
+        let generation = tamada_os::clock::now().wall.micros().unsigned_abs();
         let secrets = roles.map(|names| restored::role_secrets(&names, generation)).unwrap_or_default();
         let Resolved { in_force, warnings, .. } = resolve(&configuration, &self.layers.dynamic);
         warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
@@ -308,7 +308,7 @@ fn check_components(checked: &CheckedConfig, running: Option<&CheckedConfig>) ->
 /// The dynamic configuration as the last agent cached it in the data directory.
 pub fn read_cache(data_dir: &Path) -> Option<Document> {
     let file = data_dir.join(DYNAMIC_FILE);
-    tamada_net::privilege::note_settings_from(&file);
+    tamada_os::privilege::note_settings_from(&file);
     let text = std::fs::read_to_string(file).ok()?;
     serde_json::from_str(&text).ok().filter(|document: &Document| !document.is_empty())
 }
@@ -324,5 +324,5 @@ fn write_cache(file: &Path, text: &str) -> std::io::Result<()> {
     }
     let group_may_read = std::fs::metadata(directory)?.permissions().mode() & 0o050 == 0o050;
     let mode = if group_may_read { 0o640 } else { 0o600 };
-    tamada_net::file::Replacement { mode: Some(mode), skips_fsync: true, ..Default::default() }.write(file, text)
+    tamada_os::file::Replacement { mode: Some(mode), skips_fsync: true, ..Default::default() }.write(file, text)
 }

@@ -20,7 +20,7 @@ use tamada_fence::guard::GuardController;
 use tamada_fence::watchdog::Watchdog;
 use tamada_log as log;
 use tamada_model::{Cluster, LogConfig, Mono, Report, RestApiConfig};
-use tamada_net::clock;
+use tamada_os::clock;
 use tamada_pgbouncer::PgBouncers;
 use tamada_postgres::{Postgres, RunningPrimary};
 use tamada_process::runner::Runner;

@@ -17,7 +17,7 @@ use tamada_fence::data_dirs::patroni_of;
 use tamada_fence::{guard, orphaned_primary};
 use tamada_log as log;
 use tamada_model::{Cluster, Code, Mono};
-use tamada_net::clock;
+use tamada_os::clock;
 use tamada_postgres::Postgres;
 use tamada_process::systemd;
 use tamada_services::dcs::{self, OpenDcs};

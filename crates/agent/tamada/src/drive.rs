@@ -9,7 +9,7 @@ use std::time::Duration;
 use tamada_core::{Agent, Departure, Event, Exit, LastKeyWrite, RequestId};
 use tamada_log as log;
 use tamada_model::{Cluster, LogConfig, PostgresFacts, Request, RestApiConfig};
-use tamada_net::clock;
+use tamada_os::clock;
 use tamada_process::systemd;
 use tamada_services::backups::restore::Handover;
 use tamada_services::{dcs_requests, operation_requests};

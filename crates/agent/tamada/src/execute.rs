@@ -18,7 +18,7 @@ use tamada_model::{
     Cluster, FailoverRequest, Job, JobEnd, MemberName, Mono, Reply, Report, Role, Severity, SlotPlan, State,
     UpgradeTask, Upstream, WriteOutcome,
 };
-use tamada_net::clock;
+use tamada_os::clock;
 use tamada_pgbouncer::PgBouncers;
 use tamada_postgres::{Callback, CancelToken, JobHandle, JobProgress, Postgres};
 use tamada_process::systemd;

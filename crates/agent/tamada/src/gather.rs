@@ -13,8 +13,8 @@ use tamada_model::{
     Cluster, Divergence, Live, MemberName, PeerResponse, PostgresFacts, ReadError, RecoveryMatch, Report, Role,
     Timeline, Upstream,
 };
-use tamada_net::clock;
-use tamada_net::clock::Deadline;
+use tamada_os::clock;
+use tamada_os::clock::Deadline;
 use tamada_postgres::{Postgres, ProbeOptions};
 use tamada_services::Context;
 use tamada_services::metrics::{AgentMetrics, DcsOperation};

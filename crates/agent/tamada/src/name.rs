@@ -13,7 +13,7 @@ use tamada_dcs::{Dcs, DcsError, WriteResult};
 use tamada_dcs_lock::name::{self as rules, Expiry, Namesake, Next, ServerRole, address};
 use tamada_fence::data_dirs::patroni_of;
 use tamada_model::{Cluster, Code, DcsConfig, Duplicate, Member, MemberName};
-use tamada_net::clock;
+use tamada_os::clock;
 use tamada_postgres::RunningServer;
 use tamada_wire::rest::MemberStatus;
 

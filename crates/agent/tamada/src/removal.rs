@@ -7,7 +7,7 @@ use tamada_core::rules::removal::due;
 use tamada_dcs::key::{self, Key};
 use tamada_dcs::{DcsError, WriteResult};
 use tamada_model::{CheckpointFirst, Cluster, Job, MemberName, Removal, Settings, State, Stop, StopMode};
-use tamada_net::clock;
+use tamada_os::clock;
 use tamada_postgres::{JobHandle, Postgres, ProbeOptions, RunningServer};
 use tamada_services::dcs::OpenDcs;
 use tamada_services::{roster, vip};

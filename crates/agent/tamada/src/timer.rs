@@ -44,7 +44,7 @@ impl BootTimer {
 
 #[cfg(test)]
 mod tests {
-    use tamada_net::clock;
+    use tamada_os::clock;
 
     use super::*;
 

@@ -76,7 +76,7 @@ impl VoterConfig {
     /// Root would follow that user's links, and leave files that the agent cannot open.
     fn directory_of_postgres(&self) -> Option<PathBuf> {
         let mut directories = self.checked.log.dir.iter().chain([&self.checked.voter.data_dir]);
-        directories.find(|directory| tamada_net::privilege::postgres_in_control_of(directory).is_some()).cloned()
+        directories.find(|directory| tamada_os::privilege::postgres_in_control_of(directory).is_some()).cloned()
     }
 
     fn load(path: Option<&Path>) -> Result<Self, String> {

@@ -18,8 +18,8 @@ use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue};
 use hyper::{HeaderMap, Method};
 use tamada_model::{BasicAuth, CtlConfig};
 use tamada_net::http::{self, Pool, Request};
-use tamada_net::locked;
 use tamada_net::tls::{Reloading, TlsClient};
+use tamada_os::locked;
 
 pub use peers::PeerRequests;
 pub use tamada_net::http::{RequestError as CallError, Response};

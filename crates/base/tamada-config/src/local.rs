@@ -234,7 +234,7 @@ fn file_error(path: &Path, problem: String) -> ValidationError {
 }
 
 fn read_file(file: &Path, budget: &mut Budget) -> Result<Option<Settings>, ValidationError> {
-    tamada_net::privilege::note_settings_from(file);
+    tamada_os::privilege::note_settings_from(file);
     let text = std::fs::File::open(file).map_err(yaml::ReadError::from).and_then(|file| budget.read_text(file));
     let text = text.map_err(|error| file_error(file, error.to_string()))?;
     let shared = Arc::new(file.to_owned());

@@ -121,7 +121,7 @@ pub fn bin_dir(directory: &str) -> Result<(), String> {
 
 /// The version that `postgres --version` prints.
 pub fn postgres_version(postgres: &Path) -> Option<PgVersion> {
-    let mut command = tamada_net::privilege::command(postgres);
+    let mut command = tamada_os::privilege::command(postgres);
     // As for a running server: these variables may hold the agent's passwords.
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("PATRONI_")) {
         command.env_remove(name);

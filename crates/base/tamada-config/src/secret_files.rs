@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 use tamada_model::Document;
-use tamada_net::privilege::{act_as, postgres_in_control_of};
+use tamada_os::privilege::{act_as, postgres_in_control_of};
 
 use crate::environment::Settings;
 use crate::error::{Location, ValidationError, location_of};

@@ -3,7 +3,7 @@
 use std::sync::{Arc, PoisonError, RwLock};
 
 use tamada_model::LogConfig;
-use tamada_net::clock;
+use tamada_os::clock;
 use tracing::level_filters::LevelFilter;
 use tracing::span::{Attributes, Id, Record as SpanValues};
 use tracing::subscriber::Interest;

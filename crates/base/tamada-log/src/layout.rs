@@ -2,7 +2,7 @@
 
 use jiff::tz::TimeZone;
 use tamada_model::{LogConfig, Wall};
-use tamada_net::clock;
+use tamada_os::clock;
 
 use super::console::Console;
 use super::json::Fields;

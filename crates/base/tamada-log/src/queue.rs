@@ -5,7 +5,7 @@ use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tamada_model::LogLevel;
-use tamada_net::clock;
+use tamada_os::clock;
 
 use super::record::Record;
 use super::writer::Setup;

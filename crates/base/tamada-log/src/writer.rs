@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tamada_model::citus::with_group_option;
 use tamada_model::{LogConfig, LogLevel};
-use tamada_net::clock;
+use tamada_os::clock;
 
 use super::LogError;
 use super::destination::{Destination, Target};

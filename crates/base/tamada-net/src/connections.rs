@@ -7,9 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 
+use tamada_os::locked;
 use tokio::sync::Notify;
-
-use crate::locked;
 
 /// The open connections of one listener.
 pub struct Connections {

@@ -8,10 +8,9 @@ use std::time::Duration;
 
 use simple_dns::rdata::RData;
 use simple_dns::{CLASS, Name, Packet, PacketFlag, QCLASS, QTYPE, Question, RCODE, TYPE};
+use tamada_os::clock::Deadline;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
-
-use crate::clock::Deadline;
 
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 /// The limit in resolv.conf(5).

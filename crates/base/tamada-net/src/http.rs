@@ -18,10 +18,10 @@ use hyper::body::Bytes;
 use hyper::header::{CONNECTION, CONTENT_TYPE, HOST, HeaderValue, USER_AGENT};
 use hyper::{HeaderMap, Method, Version};
 use rustix::net::sockopt;
+use tamada_os::clock::Deadline;
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::timeout;
 
-use crate::clock::Deadline;
 use crate::error_chain::chain;
 use crate::tls::{PeerAlert, Reloading, TlsClient};
 use crate::{Detail, Stream};

@@ -11,11 +11,10 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use tamada_os::clock::Deadline;
+use tamada_os::locked;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
-
-use crate::clock::Deadline;
-use crate::locked;
 
 /// How long the addresses of a name are cached, as in Patroni.
 const CACHE_TTL: Duration = Duration::from_secs(600);

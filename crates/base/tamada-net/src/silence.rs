@@ -15,10 +15,9 @@ use std::time::Duration;
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, connect, getpeername, socket_with, sockopt};
 use tamada_model::{WatchedHost, host_and_port};
+use tamada_os::clock::Deadline;
+use tamada_os::locked;
 use tokio::sync::watch;
-
-use crate::clock::Deadline;
-use crate::locked;
 
 /// The time between probes that are answered. Nearly all of the detector's cost is this wake-up.
 const INTERVAL: Duration = Duration::from_millis(150);

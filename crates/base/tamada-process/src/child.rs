@@ -70,7 +70,7 @@ pub fn code(status: ExitStatus) -> i32 {
 
 /// A command with the C locale, no standard input, and no variable that is meant for others. Root gets here with `--validate-config`.
 pub fn command(program: &Path) -> Command {
-    let mut command = Command::from(tamada_net::privilege::command(program));
+    let mut command = Command::from(tamada_os::privilege::command(program));
     for name in foreign_variables::inherited() {
         command.env_remove(name);
     }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use rustix::process::{WaitOptions, getpid, set_child_subreaper};
 use tamada_model::Mono;
-use tamada_net::clock::{self, Deadline};
+use tamada_os::clock::{self, Deadline};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::Command;
 use tokio::sync::watch;

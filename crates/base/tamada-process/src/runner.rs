@@ -11,8 +11,8 @@ use std::sync::{Arc, Mutex};
 use std::task::Poll;
 use std::time::Duration;
 
-use tamada_net::clock::Stopwatch;
-use tamada_net::locked;
+use tamada_os::clock::Stopwatch;
+use tamada_os::locked;
 use tokio::task::JoinHandle;
 
 /// Some tasks shorten a failover, so the first restart comes almost at once.

@@ -9,7 +9,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::{Mutex, PoisonError};
 
-use tamada_net::clock;
+use tamada_os::clock;
 
 pub fn notify_ready() {
     notify("READY=1");

@@ -6,7 +6,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use rustix::process::Signal;
-use tamada_net::clock::boottime;
+use tamada_os::clock::boottime;
 
 /// The fields of `/proc/<pid>/stat` that the agent uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

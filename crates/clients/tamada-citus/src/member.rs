@@ -8,7 +8,7 @@ use tamada_config::Layers;
 use tamada_dcs::{Dcs, DcsError};
 use tamada_model::citus::{CitusConfig, Group};
 use tamada_model::{DcsScope, DcsTimeouts, MemberName, Report};
-use tamada_net::clock::mono;
+use tamada_os::clock::mono;
 use tamada_postgres::Postgres;
 use tamada_process::runner::Runner;
 use tokio::sync::watch;

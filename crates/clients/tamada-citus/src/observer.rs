@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tamada_dcs::{Dcs, DcsError};
 use tamada_model::citus::{COORDINATOR, Group};
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 use tokio::sync::{mpsc, watch};
 
 use crate::event::Received;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tamada_model::citus::{COORDINATOR, Group, Node, NodeChange};
 use tamada_model::rough_duration;
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 use tamada_postgres::{CitusSession, PgError};
 use tokio::sync::watch;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 
 use tamada_model::Mono;
-use tamada_net::locked;
+use tamada_os::locked;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Topic {
@@ -61,7 +61,7 @@ impl Status {
     /// Returns whether the message is new.
     fn record(&self, topic: Topic, message: &str) -> bool {
         let mut findings = locked(&self.0);
-        let since = findings.get(&topic).map_or_else(tamada_net::clock::mono, |earlier| earlier.since);
+        let since = findings.get(&topic).map_or_else(tamada_os::clock::mono, |earlier| earlier.since);
         let earlier = findings.insert(topic, Finding { topic, message: message.to_owned(), since });
         earlier.is_none_or(|earlier| earlier.message != message)
     }

@@ -8,7 +8,7 @@ use tamada_api::client::member::Request;
 use tamada_dcs::{Dcs, DcsError};
 use tamada_model::citus::COORDINATOR;
 use tamada_model::{Member, MemberName, Mono, Report, rough_duration};
-use tamada_net::locked;
+use tamada_os::locked;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -37,7 +37,7 @@ pub struct Pause(Arc<Shared>);
 
 impl Drop for Pause {
     fn drop(&mut self) {
-        self.0.stop_ended.send_replace(Some(tamada_net::clock::mono()));
+        self.0.stop_ended.send_replace(Some(tamada_os::clock::mono()));
     }
 }
 
@@ -80,7 +80,7 @@ impl Shared {
             let ended = *stops.borrow_and_update();
             let is_back = |report: &Report| {
                 let probe = report.postgres.as_ref().zip(ended);
-                report.probed_primary(tamada_net::clock::mono()).is_some()
+                report.probed_primary(tamada_os::clock::mono()).is_some()
                     && probe.is_some_and(|(facts, ended)| facts.queried_at > ended)
             };
             let as_primary = async {

@@ -10,8 +10,8 @@ use futures_util::future::{join, join_all};
 use tamada_config::Layers;
 use tamada_dcs::DcsError;
 use tamada_model::{MemberName, Mono, Report, Role};
-use tamada_net::clock;
-use tamada_net::clock::Deadline;
+use tamada_os::clock;
+use tamada_os::clock::Deadline;
 use tokio::time::sleep;
 
 use crate::pause::OwnPause;

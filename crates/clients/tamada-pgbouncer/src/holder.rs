@@ -10,7 +10,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 

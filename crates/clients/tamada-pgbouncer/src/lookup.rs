@@ -9,7 +9,7 @@ use futures_util::future::{join, join_all};
 use tamada_config::pooler::Pooler;
 use tamada_config::{CheckedConfig, Layers};
 use tamada_model::{Report, Secret, Wall};
-use tamada_net::clock;
+use tamada_os::clock;
 use tamada_pg_client::Session;
 use tamada_pg_client::pooler::{AccessError, LOOKUP_FUNCTION, PoolerAccess};
 use tokio::time::sleep;

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use tamada_config::PgBouncerConfig;
 use tamada_dcs::DcsError;
-use tamada_net::clock;
-use tamada_net::clock::Deadline;
+use tamada_os::clock;
+use tamada_os::clock::Deadline;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::process::{ChildStdin, ChildStdout, Command};
 use tokio::sync::oneshot;

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use tamada_config::PgBouncerConfig;
 use tamada_dcs::{AuxiliaryKey, Change, Dcs, DcsError, UpdateError};
 use tamada_model::MemberName;
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 
 #[derive(Clone, PartialEq, Debug)]
 pub struct Record {

@@ -21,8 +21,8 @@ use std::time::Duration;
 
 use tamada_api::client::Client;
 use tamada_model::{Member, MemberName, Mono, WatchedHost};
-use tamada_net::clock::mono;
 use tamada_net::silence::{Host, HostWatch, Liveness};
+use tamada_os::clock::mono;
 use tamada_wire::rest::TopologyDocument;
 use tokio::sync::mpsc;
 use tokio::sync::watch::{Receiver, Sender};

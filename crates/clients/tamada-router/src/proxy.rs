@@ -26,7 +26,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tamada_net::locked;
+use tamada_os::locked;
 use tokio::sync::{mpsc, watch};
 
 pub use self::listen::Listeners;

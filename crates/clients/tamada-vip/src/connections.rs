@@ -14,7 +14,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use tamada_net::clock;
+use tamada_os::clock;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::{FutureExt, Stream, StreamExt};
 use tamada_model::Mono;
-use tamada_net::clock;
+use tamada_os::clock;
 use tokio::sync::watch;
 
 use crate::address::VirtualIp;

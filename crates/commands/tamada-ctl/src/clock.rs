@@ -27,7 +27,7 @@ pub fn in_an_hour() -> String {
 }
 
 pub fn now() -> Wall {
-    tamada_net::clock::now().wall
+    tamada_os::clock::now().wall
 }
 
 /// When an action is to run.

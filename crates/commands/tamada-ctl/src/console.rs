@@ -12,9 +12,9 @@ use std::io::{self, IsTerminal, Write};
 use serde_json::Value;
 use tamada_model::citus::with_group_option;
 use tamada_model::printable;
+use tamada_os::hidden_input::HiddenInput;
 
 use crate::failure::Failure;
-use crate::password::HiddenInput;
 use crate::report::Report;
 
 /// For a terminal that does not report its size, such as a serial line.

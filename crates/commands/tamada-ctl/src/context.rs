@@ -16,7 +16,7 @@ use tamada_dcs_backends::kubernetes::await_logins;
 use tamada_diagnose::Target;
 use tamada_diagnose::store::NodeStatuses;
 use tamada_model::{Cluster, DcsConfig, KubernetesConfig, Member, MemberName, RaftConfig, shell_word};
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 use tamada_raft::transport::Security;
 use tamada_wire::rest::MemberStatus;
 use tokio::io::AsyncWriteExt;

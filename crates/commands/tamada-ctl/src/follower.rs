@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tamada_model::MemberName;
-use tamada_net::clock::{Deadline, Stopwatch};
+use tamada_os::clock::{Deadline, Stopwatch};
 use tokio::time::sleep;
 
 use crate::commands::reload::ttl;

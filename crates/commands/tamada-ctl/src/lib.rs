@@ -18,7 +18,6 @@ mod formation;
 mod log;
 mod members;
 mod outcome;
-mod password;
 mod report;
 mod roles;
 mod secrets;
@@ -38,7 +37,6 @@ pub use commands::hba::migrate::{Migration, MigrationRefused};
 pub use commands::pooler::CAUTION as POOLER_CAUTION;
 pub use console::Console;
 pub use env::{APPLICATION_FILE, Env};
-pub use password::HiddenInput;
 
 use cli::Invocation;
 use context::{ChildHasTerminal, Context};

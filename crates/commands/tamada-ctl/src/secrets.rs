@@ -135,7 +135,7 @@ fn next_generation(sealed: &Sealed, answers: &Answers, keys: &Keys) -> u64 {
     let stored = sealed.open(keys).entries().map(|(_, entry)| entry.revision()).max();
     let members = answers.iter().filter_map(|(_, answer)| answer.as_ref().ok());
     let known = members.flat_map(|member| member.status.revisions.values().copied()).chain(stored).max();
-    let now = u64::try_from(tamada_net::clock::now().wall.micros() / 1000).unwrap_or(0);
+    let now = u64::try_from(tamada_os::clock::now().wall.micros() / 1000).unwrap_or(0);
     now.max(known.unwrap_or(0).saturating_add(1))
 }
 

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
-use tamada_net::privilege::Account;
+use tamada_os::privilege::Account;
 
 use crate::DemoError;
 use crate::configuration::{ETCD, MEMBERS, ROUTER, Settings, random_text};

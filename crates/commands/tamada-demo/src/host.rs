@@ -3,7 +3,7 @@
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 
-use tamada_net::privilege::Account;
+use tamada_os::privilege::Account;
 
 use crate::DemoError;
 

@@ -9,7 +9,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 use tamada_process::table;
 use tokio::process::Command;
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 
 use crate::configuration::{Dcs, ETCD, MEMBERS, ROUTER, Settings};
 use crate::directory::Directory;
@@ -100,7 +100,7 @@ async fn start_and_watch(directory: &Directory, settings: &Settings) -> Result<I
 async fn show_changes(directory: &Directory, shown: &mut BTreeMap<String, MemberState>) {
     tokio::time::sleep(POLL_INTERVAL).await;
     let Some(current) = members::states(directory).await else { return };
-    let now = Timestamp::from_microsecond(tamada_net::clock::now().wall.micros()).unwrap_or_default();
+    let now = Timestamp::from_microsecond(tamada_os::clock::now().wall.micros()).unwrap_or_default();
     let time = now.to_zoned_datetime(TimeZone::system()).strftime("%H:%M:%S").to_string();
     for name in MEMBERS.into_iter().filter(|name| shown.get(*name) != current.get(*name)) {
         match current.get(name) {

@@ -116,7 +116,7 @@ fn params(cluster: &str, common_name: &str, years: u64) -> CertificateParams {
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::OrganizationName, cluster);
     params.distinguished_name.push(DnType::CommonName, common_name);
-    let since_epoch = Duration::from_secs(tamada_net::clock::now().wall.seconds().try_into().unwrap_or_default());
+    let since_epoch = Duration::from_secs(tamada_os::clock::now().wall.seconds().try_into().unwrap_or_default());
     let now = rcgen::date_time_ymd(1970, 1, 1) + since_epoch;
     // A new host's clock may not have been set yet.
     params.not_before = now - Duration::from_secs(DAY);

@@ -103,7 +103,7 @@ impl Backups {
     /// `name` is the cluster's, and so that of its own stanza.
     pub fn check_restore(&self, name: &str) -> Result<(), BackupsError> {
         let Some(restore) = &self.restore else { return Ok(()) };
-        let is_ahead = |text: &&String| tamada_wire::time::instant(text) > Some(tamada_net::clock::now().wall);
+        let is_ahead = |text: &&String| tamada_wire::time::instant(text) > Some(tamada_os::clock::now().wall);
         if let Some(text) = restore.target_time.as_ref().filter(is_ahead) {
             return Err(BackupsError::FutureTarget(text.clone()));
         }

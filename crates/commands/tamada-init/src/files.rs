@@ -9,8 +9,8 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, fchmod, fstat, mkdirat, open, openat, readlinkat, unlinkat};
-use tamada_net::file::{Replacement, Staged};
-use tamada_net::privilege;
+use tamada_os::file::{Replacement, Staged};
+use tamada_os::privilege;
 
 use crate::error::Error;
 

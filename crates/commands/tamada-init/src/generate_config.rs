@@ -4,9 +4,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use tamada_config::{Environment, RunningServer};
-use tamada_ctl::HiddenInput;
 use tamada_model::{PgMajor, printable};
 use tamada_net::error_chain::chain;
+use tamada_os::hidden_input::HiddenInput;
 use tamada_pg_client::{ClientError, ConnInfo, ConnInfoError, Session};
 
 const OLDEST_SUPPORTED: PgMajor = PgMajor::of(13);

@@ -11,7 +11,7 @@ use tamada_config::{format_errors, rows, yaml};
 use tamada_ctl::Migration;
 use tamada_model::document::scalar_text;
 use tamada_model::{Document, MemberName};
-use tamada_net::privilege::{act_as, postgres_in_control_of};
+use tamada_os::privilege::{act_as, postgres_in_control_of};
 
 use crate::error::Error;
 use crate::files::{Access, Batch, PRIVATE, read};

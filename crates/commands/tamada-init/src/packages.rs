@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 use tamada_model::DYNAMIC_FILE;
-use tamada_net::privilege::{act_as, postgres};
+use tamada_os::privilege::{act_as, postgres};
 
 use crate::adopt::debian::{ASIDE, Cluster, Debian, Member, was_last_started_by_an_agent};
 use crate::error::Error;

@@ -10,7 +10,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use tamada_model::{CheckpointFirst, Job, Mono, Role, State, Stop, StopMode};
-use tamada_net::clock;
+use tamada_os::clock;
 use tamada_postgres::{JobHandle, Postgres, ProbeOptions};
 
 /// Longer than a healthy server needs to respond, and short enough to finish within the lease.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tamada_model::{ControlState, Live, Role, State};
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 use tamada_pg_client::{Client, ClientError};
 
 use crate::address::Addresses;

@@ -161,7 +161,7 @@ impl RestoredCopy {
     }
 
     async fn write(&self, path: PathBuf, text: String) -> Result<(), PgError> {
-        let write = move || tamada_net::file::replace(&path, text, 0o600).map_err(PgError::file("writing", &path));
+        let write = move || tamada_os::file::replace(&path, text, 0o600).map_err(PgError::file("writing", &path));
         self.own.0.files.watched(write).await?
     }
 }
@@ -174,7 +174,7 @@ fn remove_directory(directory: &Path) -> io::Result<()> {
     let record = directory.join(RECORD);
     if record.exists() {
         fs::remove_file(&record)?;
-        tamada_net::file::sync_parent(&record)?;
+        tamada_os::file::sync_parent(&record)?;
     }
     fs::remove_dir_all(directory)
 }

@@ -12,7 +12,7 @@ use tamada_model::{
     CommonTimeline, Comparison, ControlState, Divergence, HistoryFile, Lineage, LocalWal, Lsn, POSTGRES_PORT,
     PostgresConfig, ReadError, StaleHistoryFile, Timeline, Upstream, WalBytes, WalPoint,
 };
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 use tamada_pg_client::Client;
 
 use crate::connect::StatementTimeout;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_model::{Code, Equivalence, PgMajor};
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 use tamada_pg_client::Client;
 
 use crate::connect::StatementTimeout;

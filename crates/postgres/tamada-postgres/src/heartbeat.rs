@@ -5,7 +5,7 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
-use tamada_net::locked;
+use tamada_os::locked;
 use tamada_pg_client::{Client, Row};
 use tokio::sync::MutexGuard;
 use tokio::time::timeout;

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tamada_model::{Mono, Probe, Role, Wait};
-use tamada_net::clock::mono;
+use tamada_os::clock::mono;
 
 use crate::inspect::data_dir::has_backup_label;
 use crate::inspect::{control, data_dir};

@@ -132,7 +132,7 @@ impl Markers {
         let mut result = Err(io::Error::other("there is no directory for the marker file"));
         for path in self.files(marker) {
             result = fs::create_dir_all(path.parent().unwrap_or(Path::new("/")))
-                .and_then(|()| tamada_net::file::replace(&path, text, 0o600));
+                .and_then(|()| tamada_os::file::replace(&path, text, 0o600));
             if result.is_ok() {
                 break;
             }
@@ -231,7 +231,7 @@ impl crate::Postgres {
 }
 
 fn wall_time() -> SystemTime {
-    SystemTime::UNIX_EPOCH + Duration::from_micros(tamada_net::clock::now().wall.micros().unsigned_abs())
+    SystemTime::UNIX_EPOCH + Duration::from_micros(tamada_os::clock::now().wall.micros().unsigned_abs())
 }
 
 /// Writes the inner marker, but only once the copy has started to write.

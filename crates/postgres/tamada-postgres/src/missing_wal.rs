@@ -11,7 +11,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 use tamada_model::{Lsn, PostgresConfig, Probe, Role, SegmentSize, Timeline};
-use tamada_net::file::Replacement;
+use tamada_os::file::Replacement;
 use tamada_process::{child, table};
 
 use crate::divergence::repository::Continuity;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use postgres_protocol::escape::{escape_identifier, escape_literal};
 use tamada_model::Secret;
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 use tamada_pg_client::{Client, Host, Target};
 
 use crate::connect::{Connector, StatementTimeout, connect, over_socket};

@@ -26,7 +26,7 @@ use tamada_model::{
     Catalog, CatalogDepth, CatalogError, PgBackRestConfig, PgMajor, PostgresConfig, RepositoryUrl, RestorePlan,
     SegmentSize,
 };
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 use tamada_process::{child, foreign_variables, pasteable};
 use tokio::sync::Mutex;
 

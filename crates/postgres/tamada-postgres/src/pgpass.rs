@@ -38,7 +38,7 @@ pub(crate) fn write(path: &Path, lines: &[String]) -> io::Result<bool> {
     if is_private(path) && fs::read_to_string(path).is_ok_and(|old| old == text) {
         return Ok(true);
     }
-    tamada_net::file::Replacement { mode: Some(0o600), skips_fsync: true, ..Default::default() }.write(path, text)?;
+    tamada_os::file::Replacement { mode: Some(0o600), skips_fsync: true, ..Default::default() }.write(path, text)?;
     Ok(true)
 }
 

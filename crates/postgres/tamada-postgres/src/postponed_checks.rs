@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 
 use crate::Postgres;
 

@@ -9,7 +9,7 @@ use tamada_model::{
     BootstrapMethod, DataDir, DataDirInfo, Lineage, Live, MethodStatus, PendingNames, PgMajor, PostgresFacts, Probe,
     Process, RecoveryStatus, State, Timeline, TimelineFingerprint, UpgradeStage,
 };
-use tamada_net::clock::{Deadline, mono};
+use tamada_os::clock::{Deadline, mono};
 use tamada_pg_client::ClientError;
 use tamada_process::child;
 use tamada_process::child::ChildError;

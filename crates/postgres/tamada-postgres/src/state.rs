@@ -19,7 +19,7 @@ use tamada_model::{
     Control, Discarded, Lineage, PendingRestart, PgMajor, PgVersion, Role, Slot, State, StoppedRecovery, SyncNames,
     SystemId, Timeline, TimelineFingerprint, WalReceiver,
 };
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 
 use crate::callbacks::Callback;
 use crate::configure::converge::Schedule;

@@ -8,7 +8,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use tamada_model::{Cluster, Live, MemberName, PendingNames, Role, SyncNames};
-use tamada_net::clock::{Deadline, mono};
+use tamada_os::clock::{Deadline, mono};
 use tamada_process::watched::ProcessHandle;
 
 use crate::configure::files;

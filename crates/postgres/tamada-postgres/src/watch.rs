@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tamada_model::{Lsn, Mono, Probe, Wait, Waiting};
-use tamada_net::clock::mono;
+use tamada_os::clock::mono;
 use tamada_pg_client::ClientError;
 use tamada_process::activity::{Activity, Work};
 

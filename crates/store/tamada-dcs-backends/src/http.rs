@@ -17,5 +17,5 @@ pub use client::{Client, Options};
 pub use endpoints::{Endpoint, Endpoints};
 pub use http::{HeaderMap, HeaderName, HeaderValue, Method, header};
 pub use message::{Answer, ApiError, Error, Repeat, Request, Response, Verdict};
-pub use tamada_net::clock::Deadline;
+pub use tamada_os::clock::Deadline;
 pub use watch::{Lines, Opened};

@@ -8,7 +8,7 @@ use tamada_dcs::{DcsError, WriteResult};
 use tamada_dcs_lock::txn::{LeaseId, version};
 use tamada_dcs_lock::{Access, Holder, LockOutcome, Next, Operation, Response, Updates};
 use tamada_model::KeyVersion;
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 use tracing::warn;
 
 /// The version of the lock, and the lease that the last transaction ran under.

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use tamada_model::{DcsConfig, KeyVersion, Member, ShutdownPosition, Takeover};
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 use tamada_wire::keys::Entry;
 
 use crate::local_state::{LocalState, PendingWrites, Published};

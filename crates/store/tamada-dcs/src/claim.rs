@@ -6,7 +6,7 @@ use std::future::ready;
 use std::time::Duration;
 
 use tamada_model::{Action, Blocker, Claim, Claims, Cluster, Versioned};
-use tamada_net::clock::{self, Deadline, Stopwatch};
+use tamada_os::clock::{self, Deadline, Stopwatch};
 use tamada_wire::events::one_line;
 use tamada_wire::keys::{claims_json, parse_claims};
 

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_model::{Cluster, DcsTimeouts, Lsn, Member, MemberName, State};
-use tamada_net::clock::{Deadline, mono};
+use tamada_os::clock::{Deadline, mono};
 
 use crate::{BoxFuture, Dcs, DcsError, WriteResult};
 

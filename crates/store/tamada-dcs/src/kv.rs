@@ -11,8 +11,8 @@ use tamada_model::{
     AgentId, Cluster, DcsConfig, DcsTimeouts, Document, FailoverRequest, HistoryEntry, KeyVersion, LostLock, Member,
     MemberName, Mono, Operation, ShutdownPosition, Status, SyncState, SystemId, Takeover, Versioned,
 };
-use tamada_net::clock::{Deadline, mono};
-use tamada_net::locked;
+use tamada_os::clock::{Deadline, mono};
+use tamada_os::locked;
 use tamada_wire::keys;
 use tokio::sync::watch;
 use tracing::debug;

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use tamada_model::{DcsScope, DcsTimeouts, KeyVersion, MemberName};
-use tamada_net::locked;
+use tamada_os::locked;
 use tamada_wire::keys::{Entry, FAILSAFE, RENEWAL, STATUS, member_key, status_json};
 use tracing::{debug, error, warn};
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use tamada_dcs_lock::known::{KnownLock, Reading, Recovery, Reset};
 use tamada_model::{Cluster, MemberName, Mono, ShutdownPosition, Takeover};
-use tamada_net::clock::{Deadline, mono};
-use tamada_net::locked;
+use tamada_os::clock::{Deadline, mono};
+use tamada_os::locked;
 use tamada_wire::keys::{self, RENEWAL};
 use tracing::warn;
 
@@ -192,7 +192,7 @@ impl SharedLock {
     }
 
     fn next_record(&self, ttl: Option<Duration>) -> String {
-        self.known().next_record(ttl, tamada_net::clock::now().wall.micros().try_into().unwrap_or(0))
+        self.known().next_record(ttl, tamada_os::clock::now().wall.micros().try_into().unwrap_or(0))
     }
 }
 

@@ -3,7 +3,7 @@
 //! Every write is a compare-and-swap, so of several agents with one name exactly one gets the key.
 
 use tamada_model::{AgentId, Member};
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 use tamada_wire::keys::{member_json, member_key, parse_member};
 
 use crate::WriteResult;

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use tamada_dcs_lock::name::{Claim, LockStep, LockWrite, Ownership, Sighting, Verdict};
 use tamada_model::{AgentId, Cluster, Member, MemberName, Report};
-use tamada_net::clock::{Deadline, mono};
-use tamada_net::locked;
+use tamada_os::clock::{Deadline, mono};
+use tamada_os::locked;
 
 use crate::{Dcs, DcsError, LockResult, WriteResult};
 

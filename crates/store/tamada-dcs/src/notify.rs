@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_net::clock::mono;
+use tamada_os::clock::mono;
 use tamada_wire::keys::{CONFIG, FAILOVER, INITIALIZE, LEADER, MEMBERS, PITR, ROSTER, SECRETS, STATUS, SYNC, UPGRADE};
 use tokio::sync::watch;
 use tokio::task::AbortHandle;

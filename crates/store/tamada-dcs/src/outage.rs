@@ -8,8 +8,8 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use tamada_model::Mono;
-use tamada_net::clock::mono;
-use tamada_net::locked;
+use tamada_os::clock::mono;
+use tamada_os::locked;
 use tracing::{debug, error, info};
 
 use crate::DcsError;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_etcd_proto::ResponseHeader;
-use tamada_net::clock::unix_seconds;
+use tamada_os::clock::unix_seconds;
 use tamada_raft::{Client, Op, OpReply, Revision, StoreError, Submitted, Txn, TxnReply};
 use tokio::sync::Semaphore;
 use tokio::time::sleep;

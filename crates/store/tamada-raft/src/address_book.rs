@@ -133,7 +133,7 @@ fn load(directory: &Path) -> Vec<String> {
 fn save(directory: &Path, nodes: &[String]) -> io::Result<()> {
     let user = rustix::process::geteuid();
     let is_address = |node: &String| node.chars().all(|c| c.is_alphanumeric() || ".:-_[]%".contains(c));
-    if !nodes.iter().all(is_address) || tamada_net::privilege::postgres_in_control_of(directory).is_some() {
+    if !nodes.iter().all(is_address) || tamada_os::privilege::postgres_in_control_of(directory).is_some() {
         return Ok(());
     }
     if !user.is_root() && !directory.exists() {
@@ -142,7 +142,7 @@ fn save(directory: &Path, nodes: &[String]) -> io::Result<()> {
     if fs::metadata(directory)?.uid() != user.as_raw() || load(directory) == nodes {
         return Ok(());
     }
-    let replacement = tamada_net::file::Replacement { has_concurrent_writers: true, ..Default::default() };
+    let replacement = tamada_os::file::Replacement { has_concurrent_writers: true, ..Default::default() };
     replacement.write(&directory.join(FILE), nodes.join("\n") + "\n")
 }
 
@@ -155,7 +155,7 @@ mod tests {
         let base = std::env::temp_dir().join(format!("tamada-addresses-{}", std::process::id()));
         DirBuilder::new().mode(0o755).create(&base).unwrap();
         save(&base, &["a:1\nsecond line".to_owned()]).unwrap();
-        if let Some(postgres) = tamada_net::privilege::postgres() {
+        if let Some(postgres) = tamada_os::privilege::postgres() {
             std::os::unix::fs::symlink(".", base.join("link")).unwrap();
             std::os::unix::fs::lchown(base.join("link"), Some(postgres.uid), None).unwrap();
             save(&base.join("link"), &["a:1".to_owned()]).unwrap();

@@ -19,7 +19,7 @@ pub mod request;
 pub mod transport;
 pub mod txn;
 
-use tamada_net::clock;
+use tamada_os::clock;
 
 pub use address_book::remembered_addresses;
 pub use client::{

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tamada_model::document::boolean;
 use tamada_model::{Backup, CatalogDepth, Cluster, JobEnd, Mono, SystemId};
-use tamada_net::clock;
+use tamada_os::clock;
 use tamada_postgres::{CancelToken, CopyProgress, PgBackRest, PgError, Recheck};
 use tamada_wire::backup_tasks::{BackupTasks, Claim, Outcome, Reason, Request, Task};
 use tamada_wire::beside::CopyState;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde_json::json;
 use tamada_api::server::{BesideRequest, BesideStart};
 use tamada_model::{JobEnd, Reply, Report, Wall};
-use tamada_net::clock;
+use tamada_os::clock;
 use tamada_postgres::{CancelToken, CopyProgress, PgError, Postgres, RestoredCopy};
 use tamada_process::runner::Runner;
 use tamada_wire::beside::{BesideResponse, CopyState, CopyStatus, DEFAULT_PORT};

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tamada_model::{Cure, JobEnd, Mono, RepositoryCheck, SystemId, Timeline, WalPoint};
-use tamada_net::clock;
+use tamada_os::clock;
 use tamada_postgres::{PgBackRest, PgError, Postgres, Recheck};
 use tamada_process::runner::{AbortOnDrop, Runner};
 use tamada_wire::backup_tasks::{BackupTasks, Check, Task};

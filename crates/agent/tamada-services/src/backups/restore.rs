@@ -11,7 +11,7 @@ use tamada_config::{Layers, VipConfig, backup_repository, format_errors};
 use tamada_model::{
     Catalog, CatalogDepth, Lsn, RecoveryTarget, RestorePlan, RestoreRequest, StoppedRecovery, Timeline, Uncovered,
 };
-use tamada_net::clock;
+use tamada_os::clock;
 use tamada_postgres::{BackedUpSettings, PgBackRest, PgError, PlannedRestore, Postgres, RecordReader};
 use tamada_wire::events::one_line;
 use tamada_wire::stanza::ClusterRecord;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tamada_model::Mono;
-use tamada_net::clock::mono;
+use tamada_os::clock::mono;
 use tokio::sync::Mutex;
 
 pub struct Cache<T>(Mutex<Option<(Mono, T)>>);

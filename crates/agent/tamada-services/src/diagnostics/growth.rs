@@ -81,7 +81,7 @@ mod tests {
     }
 
     fn rates_with_backup(from_minute: u64, usage: fn(u64) -> (u64, u64)) -> Vec<u64> {
-        let (mut samples, start, mut rates) = (Samples::default(), tamada_net::clock::mono(), Vec::new());
+        let (mut samples, start, mut rates) = (Samples::default(), tamada_os::clock::mono(), Vec::new());
         for minute in 0..=30 {
             let (data, wal_bytes) = usage(minute);
             let space = Ok(Space { used_bytes: data + wal_bytes, free_bytes: 0, inodes: None });

@@ -50,8 +50,8 @@ impl Inspector {
                     has_waldump: Some(tamada_postgres::has_waldump(&config.postgres)),
                     debian_clusters: debian_clusters(&config.postgres),
                     set_aside: set_aside(&config.postgres.data_dir),
-                    replaced_in_agent: tamada_net::replaced::files(std::process::id()),
-                    replaced_in_postgres: postmaster.map(tamada_net::replaced::files).unwrap_or_default(),
+                    replaced_in_agent: tamada_os::replaced::files(std::process::id()),
+                    replaced_in_postgres: postmaster.map(tamada_os::replaced::files).unwrap_or_default(),
                     archive_backlog: archive_backlog(&config.postgres.data_dir).map_err(|error| error.to_string()),
                 }
             });

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tamada_config::CheckedConfig;
 use tamada_dcs_backends::{consul, etcd3};
 use tamada_model::{DcsConfig, Mono};
-use tamada_net::clock::{self, Deadline};
+use tamada_os::clock::{self, Deadline};
 use tamada_process::child;
 use tamada_wire::diagnostics::Preconditions;
 use tokio::sync::Mutex;

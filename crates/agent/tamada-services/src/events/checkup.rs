@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tamada_diagnose::doctor::{self, DEFAULT_MAX_BACKUP_AGE, Limits, Observed, Outcome, TrialAge};
 use tamada_model::{Cluster, Code, Mono, Watch};
-use tamada_net::clock;
+use tamada_os::clock;
 use tamada_postgres::DiskSpace;
 use tamada_wire::backup_tasks::{BackupTasks, Task};
 use tokio::task::{JoinHandle, spawn_blocking};

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tamada_model::Mono;
-use tamada_net::clock;
+use tamada_os::clock;
 use tamada_wire::events::{Channel, Event, Kind, word};
 
 use super::{Shared, replace, send};

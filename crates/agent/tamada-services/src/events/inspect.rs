@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tamada_diagnose::doctor::{CERTIFICATE_WARNING, elapsed, overdue_archiving, redundancy};
 use tamada_model::{Cluster, Mono};
-use tamada_net::clock;
+use tamada_os::clock;
 use tamada_postgres::Upkeep;
 use tamada_wire::time::ZonedTime;
 use tokio::task::spawn_blocking;

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tamada_model::Live;
-use tamada_net::clock;
+use tamada_os::clock;
 use tamada_postgres::SlotIdentity;
 use tamada_wire::events::{Event, Kind};
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tamada_config::secrets::Sealed;
 use tamada_config::{NotifyConfig, VoterSettings};
-use tamada_net::clock;
+use tamada_os::clock;
 use tamada_process::runner::Runner;
 use tamada_raft::{Client, KeyValue, Keys};
 use tamada_wire::events::{Channel, Event, Kind, TestResult, word};

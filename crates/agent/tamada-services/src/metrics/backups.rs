@@ -5,7 +5,7 @@ use std::time::Duration;
 use tamada_api::metrics::{Kind, Page};
 use tamada_diagnose::backups::Problem;
 use tamada_model::{Catalog, CatalogDepth, CatalogError, Mono, Report, Wall};
-use tamada_net::clock;
+use tamada_os::clock;
 use tamada_postgres::Postgres;
 use tamada_wire::backup_tasks::{BackupTasks, Task, TaskState};
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_model::Mono;
-use tamada_net::clock;
+use tamada_os::clock;
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinHandle;
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tamada_config::Layers;
 use tamada_config::secrets::{Keys, Secrets};
 use tamada_model::{Cluster, UpgradePhase, Wall};
-use tamada_net::clock;
+use tamada_os::clock;
 use tamada_postgres::Postgres;
 
 use crate::service::Input;

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 
 use tamada_fence::guard::{Address, AddressDeadlines};
-use tamada_net::locked;
+use tamada_os::locked;
 use tamada_process::runner::Runner;
 use tamada_vip::{Desired, Keeper, Status, VirtualIp};
 

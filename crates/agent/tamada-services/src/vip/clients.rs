@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tamada_api::client::Client;
 use tamada_model::{MemberName, Reply};
-use tamada_net::locked;
+use tamada_os::locked;
 use tamada_process::runner::Runner;
 use tamada_vip::{Connections, Keeper, MAX_CONNECTIONS, Status};
 use tamada_wire::vip::{ConnectionsReply, ConnectionsUpdate};

@@ -11,7 +11,7 @@ use rustix::fs::{Access, access};
 use tamada_config::VipPrograms;
 use tamada_core::HeldLease;
 use tamada_model::Mono;
-use tamada_net::clock;
+use tamada_os::clock;
 use tamada_process::runner::Runner;
 use tamada_process::{leased, shell_words};
 use tokio::sync::{Mutex, watch};

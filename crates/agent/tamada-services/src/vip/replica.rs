@@ -10,7 +10,7 @@ use futures_util::future::OptionFuture;
 use tamada_core::HeldLease;
 use tamada_dcs::{Dcs, DcsError, LockResult, Renewal, WriteResult};
 use tamada_model::{DcsConfig, DcsScope, DcsTimeouts, MemberName, Mono};
-use tamada_net::clock;
+use tamada_os::clock;
 use tamada_process::runner::Runner;
 use tamada_vip::{Capability, Desired, VirtualIp};
 use tokio::sync::watch;

@@ -31,7 +31,7 @@ fn catalog(cluster: &TestCluster) -> Catalog {
 /// The backup that is chosen for a time.
 fn cover(catalog: &Catalog, time: &str) -> Result<String, Uncovered> {
     let request = RestoreRequest { target: time_target(time).unwrap(), set: None, timeline: None };
-    let coverage = catalog.cover(&request, None, tamada_net::clock::now().wall)?;
+    let coverage = catalog.cover(&request, None, tamada_os::clock::now().wall)?;
     assert_eq!(coverage.caveat, None);
     Ok(coverage.plan.backup)
 }

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use hyper::Method;
 use tamada_model::{FailsafeRequest, FailsafeResponse, MemberName, Mono, PeerResponse};
-use tamada_net::clock::mono;
-use tamada_net::locked;
+use tamada_os::clock::mono;
+use tamada_os::locked;
 use tokio::task::JoinSet;
 use tracing::{info, warn};
 

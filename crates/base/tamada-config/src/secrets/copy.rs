@@ -32,7 +32,7 @@ pub fn save(checked: &CheckedConfig, secrets: &Secrets) -> io::Result<()> {
         for (name, entry) in secrets.entries().filter(|(name, _)| keys.id(*name).is_some()) {
             has_changed |= sealed.add(name, entry, keys).map_err(io::Error::other)?;
         }
-        if has_changed { tamada_net::file::replace(path, sealed.text(), 0o600) } else { Ok(()) }
+        if has_changed { tamada_os::file::replace(path, sealed.text(), 0o600) } else { Ok(()) }
     };
     paths(checked).iter().map(update).reduce(Result::or).unwrap_or(Ok(()))
 }

@@ -9,9 +9,9 @@ use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::{Bytes, Incoming};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
+use tamada_os::clock::Stopwatch;
 
 use crate::Stream;
-use crate::clock::Stopwatch;
 
 /// Larger bodies are refused. A cluster of hundreds of members needs far less.
 pub const BODY_MAX: usize = 8 * 1024 * 1024;

@@ -8,10 +8,11 @@ use std::net::SocketAddr;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use tamada_os::clock::Stopwatch;
+use tamada_os::locked;
+
 use super::connection::Connection;
 use super::url::Address;
-use crate::clock::Stopwatch;
-use crate::locked;
 
 /// After this time, the certificates are verified again.
 const LIFETIME: Duration = Duration::from_secs(600);

@@ -9,10 +9,10 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use tamada_os::locked;
 use tracing::{info, warn};
 
 use super::error::LoadError;
-use crate::locked;
 
 /// How long a handshake waits for the files before it uses the loaded configuration. Their volume may hang.
 const CHECK_TIMEOUT: Duration = Duration::from_millis(500);

@@ -9,6 +9,7 @@ use openssl::ssl::{Ssl, SslContext, SslContextBuilder, SslFiletype, SslMethod, S
 use openssl::x509::store::X509Lookup;
 use openssl::x509::verify::X509VerifyFlags;
 use tamada_model::{Secret, TlsFiles};
+use tamada_os::locked;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::cert_reload::{FromFiles, fingerprint};
@@ -16,7 +17,6 @@ use super::context::{self, Identity, PemIdentity, TlsVersion};
 use super::error::{HandshakeError, LoadError};
 use super::stream::TlsStream;
 use super::{host_name, own_certificate};
-use crate::locked;
 
 /// How much of the server's certificate is checked.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

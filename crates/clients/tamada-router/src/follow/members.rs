@@ -17,7 +17,7 @@ use futures_util::stream::FuturesUnordered;
 use serde_json::Value;
 use tamada_api::client::{CallError, Client};
 use tamada_api::server::TOPOLOGY_TIMEOUT;
-use tamada_net::locked;
+use tamada_os::locked;
 use tamada_wire::rest::{MemberStatus, TopologyDocument};
 
 use self::address_book::AddressBook;

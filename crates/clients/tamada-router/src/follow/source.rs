@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use tamada_dcs::Dcs;
 use tamada_model::{Cluster, Mono};
-use tamada_net::clock::mono;
-use tamada_net::locked;
+use tamada_os::clock::mono;
+use tamada_os::locked;
 use tamada_wire::rest::TopologyDocument;
 
 use super::members::Members;

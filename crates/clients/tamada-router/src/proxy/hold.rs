@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tamada_model::Mono;
-use tamada_net::clock::mono;
+use tamada_os::clock::mono;
 use tokio::net::TcpStream;
 
 use super::handshake::{self, Failure, Outcome, Timeouts};

@@ -4,7 +4,7 @@ use std::os::fd::OwnedFd;
 use std::sync::Mutex;
 
 use rustix::pipe::{PipeFlags, fcntl_setpipe_size, pipe_with};
-use tamada_net::locked;
+use tamada_os::locked;
 
 /// Together they take 8 MiB of the 64 MiB that Linux allows for all pipes of a user.
 pub(super) const MAX_PIPES: usize = 32;

@@ -66,7 +66,7 @@ impl Router {
 
     /// Reports a successful check of the primary.
     pub fn confirm(&self) {
-        self.routes.send_modify(|routes| routes.primary_checked_at = Some(tamada_net::clock::mono()));
+        self.routes.send_modify(|routes| routes.primary_checked_at = Some(tamada_os::clock::mono()));
     }
 
     pub fn address(&self, port: Port) -> SocketAddr {

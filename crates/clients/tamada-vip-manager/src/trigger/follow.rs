@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tamada_dcs::{DcsError, RawKey};
 use tamada_model::Mono;
-use tamada_net::clock::mono;
+use tamada_os::clock::mono;
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 use tracing::{debug, error, info, warn};

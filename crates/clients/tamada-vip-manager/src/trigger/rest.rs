@@ -10,9 +10,9 @@ use std::time::Duration;
 use hyper::header::LOCATION;
 use tamada_dcs::DcsError;
 use tamada_model::TlsFiles;
-use tamada_net::clock::Deadline;
 use tamada_net::http::{Response, send};
 use tamada_net::tls::{ClientOptions, Reloading, TlsClient};
+use tamada_os::clock::Deadline;
 use tamada_wire::rest::MemberStatus;
 
 use crate::http::get;

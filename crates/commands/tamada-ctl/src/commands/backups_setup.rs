@@ -257,7 +257,7 @@ pub(super) async fn try_on_members(
     configuration: Option<Document>,
 ) -> Result<Trials, Failure> {
     let request = TrialRequest { configuration, ..trial_request(ctx, repository, keys)? };
-    let first_mark = tamada_net::clock::now().wall.micros().unsigned_abs();
+    let first_mark = tamada_os::clock::now().wall.micros().unsigned_abs();
     let (mut trials, mut failure) = (Trials::new(), None);
     for (mark, &(name, member)) in (first_mark..).zip(members) {
         ctx.console.print(format_args!("Trying the repository on {name}"));

@@ -11,7 +11,7 @@ use hyper::Method;
 use serde_json::json;
 use tamada_dcs::{Change, DcsError, UpdateError, key};
 use tamada_model::{DcsConfig, MemberName, Removal, State};
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 use tamada_raft::{MemberChange, StoreError};
 
 use super::switchover;

@@ -9,7 +9,7 @@ use tamada_api::client::{CallError, Response};
 use tamada_diagnose::way_back::race_settings;
 use tamada_model::{Cluster, DataState, Member, MemberName, Role, rough_duration, shell_word};
 use tamada_net::Detail;
-use tamada_net::clock::{Deadline, Stopwatch};
+use tamada_os::clock::{Deadline, Stopwatch};
 use tamada_wire::events::one_line;
 use tamada_wire::rest::parse_progress;
 

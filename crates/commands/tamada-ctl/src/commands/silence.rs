@@ -21,7 +21,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     if time.is_some_and(|time| time.is_zero() || time > LONGEST) {
         return Err(Failure::Usage("error: '--for' must be between 1s and 366d".to_owned()));
     }
-    let (list, now) = (read(ctx, args).await?, tamada_net::clock::now().wall);
+    let (list, now) = (read(ctx, args).await?, tamada_os::clock::now().wall);
     let until = time.map(|time| Wall::from_micros(now.micros() + time.as_micros() as i64));
     let text = match until {
         Some(at) => format!("{code} is silenced until {} UTC", ZonedTime::utc(at).format("%Y-%m-%d %H:%M:%S")),

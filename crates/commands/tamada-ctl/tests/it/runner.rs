@@ -98,7 +98,7 @@ impl<'e> Runner<'e> {
         if text.contains("{sync-version}") {
             text = text.replace("{sync-version}", &self.etcd.version(&format!("{}sync", self.base)));
         }
-        let text = text.replace("{now}", &tamada_net::clock::now().wall.utc());
+        let text = text.replace("{now}", &tamada_os::clock::now().wall.utc());
         text.replace("{etcd}", &self.etcd.port.to_string())
     }
 

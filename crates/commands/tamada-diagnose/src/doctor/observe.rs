@@ -166,7 +166,7 @@ pub async fn observe_as_agent(
 
 /// A chain needs all of its certificates. A CA file may keep expired roots beside their successors.
 async fn expired_certificate(config: &DcsConfig) -> Option<(PathBuf, Wall)> {
-    let (files, now) = (config.tls_files(), tamada_net::clock::now().wall);
+    let (files, now) = (config.tls_files(), tamada_os::clock::now().wall);
     let expired = move |file: Option<PathBuf>, deciding: fn(Wall, Wall) -> Wall| {
         let at = expiry_times(file.as_ref()?).ok()?.into_iter().reduce(deciding)?;
         (at < now).then_some((file?, at))
@@ -373,13 +373,13 @@ async fn diagnose(
     timeout: Duration,
 ) -> Result<Diagnosed, String> {
     let path = format!("{DIAGNOSTICS_PATH}?{query}");
-    let mut requested_at = tamada_net::clock::now().wall;
+    let mut requested_at = tamada_os::clock::now().wall;
     let mut response = send(client, key, Method::POST, &path, timeout).await?;
     if matches!(response.status, 401 | 403) {
-        requested_at = tamada_net::clock::now().wall;
+        requested_at = tamada_os::clock::now().wall;
         response = send(client, key, Method::GET, DIAGNOSTICS_PATH, timeout).await?;
     }
-    let answered_at = tamada_net::clock::now().wall;
+    let answered_at = tamada_os::clock::now().wall;
     let facts = serde_json::from_slice(&response.body).and_then(serde_json::from_value::<Diagnostics>).ok();
     match facts {
         Some(facts) if facts.member == name.as_str() => Ok(Diagnosed { facts, requested_at, answered_at }),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 
 use super::{Code, Limits, Observed, Outcome, TrialAge, check, observe};
 use crate::Target;

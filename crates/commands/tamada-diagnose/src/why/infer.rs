@@ -61,7 +61,7 @@ pub fn problem(survey: &Survey, prog: &str, reader: &str) -> Option<Problem> {
         Err(error) => return Some(unreadable_dcs(survey, error, prog, reader)),
     };
     if !cluster.members.is_empty() {
-        let now = tamada_net::clock::now().wall;
+        let now = tamada_os::clock::now().wall;
         let causes: Vec<_> = cluster.duplicate_names(now).map(|refused| refused.describe(now)).collect();
         let (cause, hint) = (causes.join("; "), Duplicate::HINT.to_owned());
         return (!causes.is_empty()).then_some(Problem { code: Code::DuplicateName, cause, hint });

@@ -13,7 +13,7 @@ use tamada_dcs::DcsError;
 use tamada_dcs_backends::embedded::remote_client;
 use tamada_model::{Cluster, Code, MemberName};
 use tamada_net::Detail;
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 use tamada_raft::StoreStatus;
 use tamada_wire::diagnostics::{DIAGNOSTICS_PATH, Volume};
 use tamada_wire::rest::{MemberStatus, WhyDocument, api_urls};

@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use tamada_model::PostgresConfig;
-use tamada_net::file;
+use tamada_os::file;
 
 use crate::error::Error;
 use crate::files::read_regular;

@@ -20,7 +20,7 @@ pub fn as_user(program: &Path, user: Account) -> Command {
     let mut command = Command::new(program);
     command.env_clear().current_dir("/");
     if geteuid().is_root() {
-        tamada_net::privilege::run_as(&mut command, user);
+        tamada_os::privilege::run_as(&mut command, user);
     }
     command
 }

@@ -17,7 +17,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tamada_model::{DYNAMIC_FILE, Document, PgMajor, PostgresConfig, bin_dir};
-use tamada_net::file;
+use tamada_os::file;
 use tamada_postgres::RunningServer;
 
 use super::changes::{Changes, Plan};

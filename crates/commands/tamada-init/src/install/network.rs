@@ -91,8 +91,8 @@ impl DebianCluster {
 fn debian_cluster(port: u16) -> Option<DebianCluster> {
     let mut list = Command::new("pg_lsclusters");
     // It reads the files of `postgres`, and whatever those include.
-    if let Some(postgres) = tamada_net::privilege::postgres() {
-        tamada_net::privilege::run_as(list.env_clear().envs(std::env::var_os("PATH").map(|it| ("PATH", it))), postgres);
+    if let Some(postgres) = tamada_os::privilege::postgres() {
+        tamada_os::privilege::run_as(list.env_clear().envs(std::env::var_os("PATH").map(|it| ("PATH", it))), postgres);
     }
     let listing = list.arg("--no-header").output().ok()?.stdout;
     String::from_utf8_lossy(&listing).lines().find_map(|line| {

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use tamada_config::secrets::{Keys, copy};
 use tamada_config::{CheckedConfig, value_at};
-use tamada_net::privilege::{self, act_as};
+use tamada_os::privilege::{self, act_as};
 
 use super::UpdateError;
 use crate::error::Error;

@@ -8,7 +8,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use openraft::storage::RaftStateMachine as _;
 use openraft::{CommittedLeaderId, EntryPayload, LogId};
-use tamada_net::locked;
+use tamada_os::locked;
 use tamada_raft::consensus::{self, Batch, Entry, StateMachine};
 use tamada_raft::disk::{Disk, Stored};
 use tamada_raft::peers::Rpc;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 use tamada_raft::keyspace::STORE_BYTES_MAX;
 use tamada_raft::peers::Rpc;
 use tamada_raft::transport::connection::Connection;

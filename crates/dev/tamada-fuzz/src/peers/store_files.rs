@@ -13,7 +13,7 @@ use rustix::fs::{MemfdFlags, memfd_create};
 use tamada_fence::guard::shm::{self, Ack, Action, Command, Identification, SharedMemory};
 use tamada_fence::guard::{Address, Process};
 use tamada_model::Mono;
-use tamada_net::locked;
+use tamada_os::locked;
 use tamada_raft::codec::{RecordKind, decode_record, encode_record};
 use tamada_raft::consensus::{self, entry};
 use tamada_raft::disk::{CommitMarker, Identity, Stored};

@@ -24,7 +24,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::Signal;
 use rustix::time::{Itimerspec, TimerfdTimerFlags, timerfd_settime};
 use tamada_model::Mono;
-use tamada_net::clock;
+use tamada_os::clock;
 
 use super::postgres_processes::{PostgresProcesses, Remaining, Targets};
 use super::process::Process;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open, pidfd_send_signal};
-use tamada_net::clock;
+use tamada_os::clock;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use tamada_core::{Arm, Event, HeldLease, WatchdogState};
 use tamada_model::{Mono, Settings, WatchdogConfig, WatchdogMode};
-use tamada_net::clock;
+use tamada_os::clock;
 use tamada_process::runner::Runner;
 use tokio::sync::mpsc;
 

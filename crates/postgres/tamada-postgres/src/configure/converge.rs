@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tamada_model::{PostgresConfig, Role};
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 
 use super::parameters::{manages_sync_names, role_class};
 use super::pending::Step;

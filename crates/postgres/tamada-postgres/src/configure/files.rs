@@ -375,14 +375,14 @@ pub(crate) fn write_durably(path: &Path, text: &str) -> Result<(), PgError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(path.parent().map_or(0o600, file_mode)),
         Err(error) => Err(error),
     };
-    mode.and_then(|mode| tamada_net::file::replace(&path, text, mode)).map_err(PgError::file("writing", &path))
+    mode.and_then(|mode| tamada_os::file::replace(&path, text, mode)).map_err(PgError::file("writing", &path))
 }
 
 fn write_new(config: &PostgresConfig, path: &Path, text: &str) -> io::Result<()> {
     let mode = is_inside(path, &config.data_dir).then(|| file_mode(&config.data_dir));
     // Without fsync the file may be empty after a power failure. The agent rewrites all other files at the next start.
     let needs_fsync = path.ends_with("postgresql.auto.conf") || path.ends_with("tamada.bootstrap");
-    tamada_net::file::Replacement { mode, skips_fsync: !needs_fsync, ..Default::default() }.write(path, text)
+    tamada_os::file::Replacement { mode, skips_fsync: !needs_fsync, ..Default::default() }.write(path, text)
 }
 
 /// Readable by the group if the data directory is.

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tamada_model::document::{boolean, truthy};
 use tamada_model::{DYNAMIC_FILE, MemberName, Mono, POSTGRES_PORT, PgMajor, PostgresConfig, RemoteMember, SyncNames};
-use tamada_net::clock::mono;
+use tamada_os::clock::mono;
 use tamada_pg_client::Client;
 use tamada_pg_client::dsn::Dsn;
 

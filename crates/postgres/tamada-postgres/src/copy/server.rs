@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use tamada_model::Wait;
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 use tamada_process::group::ProcessGroup;
 use tamada_process::{child, table};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};

@@ -6,7 +6,7 @@ use std::fs;
 use std::time::Duration;
 
 use tamada_model::{CommonTimeline, ControlState, Lineage, Lsn, PostgresConfig, SegmentSize, Timeline, Upstream};
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 use tamada_process::child;
 
 use super::{impossible, wal_bytes};

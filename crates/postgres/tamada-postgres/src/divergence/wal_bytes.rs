@@ -7,7 +7,7 @@
 use std::cmp::Ordering;
 
 use tamada_model::{CommonTimeline, Lineage, Lsn, PostgresConfig, ReadError, Timeline, TimelineSpan, Upstream};
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 use tamada_pg_client::Client;
 
 use super::{LeaderPosition, LocalPosition, read_leader, read_local, unless_denied};

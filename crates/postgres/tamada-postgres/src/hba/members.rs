@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tamada_model::{Cluster, MemberName, PostgresConfig};
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 use tamada_pg_client::hba::members::{Host, Hosts, PLACEHOLDER};
 
 use super::Hba;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tamada_model::{
     Lineage, LocalWal, Lsn, Mono, POSTGRES_PORT, Probe, Standby, Standstill, Stuck, Timeline, WalSource,
 };
-use tamada_net::clock::{Deadline, mono};
+use tamada_os::clock::{Deadline, mono};
 use tamada_pg_client::{ClientError, ConnInfo};
 
 use super::startup_process::{self, Activity};

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use tamada_model::{ControlState, Role, Wait};
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 use tamada_process::child;
 
 use super::{CancelToken, JobHandle};

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tamada_model::WalBytes;
-use tamada_net::clock::{Deadline, Stopwatch};
+use tamada_os::clock::{Deadline, Stopwatch};
 use tamada_pg_client::{Client, Row};
 
 use super::stop::checkpoint_before_shutdown;

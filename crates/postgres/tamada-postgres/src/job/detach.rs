@@ -89,7 +89,7 @@ impl Postgres {
             let path = conf_path(config);
             let synced = path.canonicalize().and_then(|file| {
                 File::open(&file)?.sync_all()?;
-                tamada_net::file::sync_parent(&file)
+                tamada_os::file::sync_parent(&file)
             });
             synced.map_err(PgError::file("syncing", &path))
         });

@@ -4,7 +4,7 @@
 //! commits, and this is the only record of the loss.
 
 use tamada_model::{Discarded, Lineage, WalPoint};
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 
 use super::rewind::CONTROL_TIMEOUT;
 use crate::Postgres;

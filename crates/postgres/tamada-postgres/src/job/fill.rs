@@ -7,7 +7,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use tamada_model::{PostgresConfig, Wait};
-use tamada_net::clock::boottime;
+use tamada_os::clock::boottime;
 use tokio::process::Command;
 use tokio::sync::oneshot;
 

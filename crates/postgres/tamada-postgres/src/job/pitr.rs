@@ -9,7 +9,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use tamada_model::{CatalogDepth, JobEnd, PitrJob, RestorePlan, RestoreRequest, Timeline, Wall};
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 use tamada_pg_client::Row;
 
 use super::{JobHandle, Outcome};

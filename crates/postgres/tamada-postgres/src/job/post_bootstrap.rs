@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tamada_model::{JobEnd, PostgresConfig, Role, State};
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 use tamada_pg_client::dsn;
 use tamada_process::child::ChildError;
 use tamada_process::{child, shell_words};

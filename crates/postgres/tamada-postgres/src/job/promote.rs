@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use tamada_model::{JobEnd, LocalWal, Role};
-use tamada_net::clock::Deadline;
 use tamada_net::error_chain::chain;
+use tamada_os::clock::Deadline;
 use tamada_process::child::ChildError;
 use tamada_process::{child, shell_words, table};
 

@@ -18,7 +18,7 @@ use tamada_model::{
     CatalogDepth, JobEnd, Lsn, PgBackRestConfig, PostgresConfig, RecoveryKind, RecoveryPoint, RecoveryTarget,
     RestorePlan, RestoreRequest, Role, State, Uncovered, Upstream, Wall,
 };
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 use tamada_pg_client::Row;
 use tamada_process::child;
 use tokio::process::Command;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use tamada_model::{
     CheckpointFirst, ControlState, JobEnd, Lineage, POSTGRES_PORT, PgMajor, State, Stop, StopMode, Timeline, Upstream,
 };
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 use tamada_pg_client::{ClientError, dsn};
 use tamada_process::child::{ChildError, Output};
 use tamada_process::{child, pasteable};

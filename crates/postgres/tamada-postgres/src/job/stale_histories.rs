@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tamada_model::{Control, Lineage, Lsn, Timeline, WalBytes, WalPoint};
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 
 use crate::inspect::history;
 use crate::{PgError, Postgres, wal};

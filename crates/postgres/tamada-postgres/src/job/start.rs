@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_model::{PendingRestart, PostgresConfig, Role, State, SyncNames};
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 use tamada_process::table;
 
 use super::start_failure::{CapturedOutput, READABLE_OUTPUT};

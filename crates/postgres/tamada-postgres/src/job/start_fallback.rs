@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use tamada_model::{CheckpointFirst, Role, Stop, StopMode};
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 
 use super::JobHandle;
 use super::start::Started;

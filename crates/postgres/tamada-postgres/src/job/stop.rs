@@ -11,8 +11,8 @@ use rustix::process::Signal;
 use tamada_model::{
     CheckpointFirst, ControlState, JobEnd, Mono, PgMajor, Role, ShutdownPosition, State, Stop, StopMode, Wait,
 };
-use tamada_net::clock::{Deadline, mono};
 use tamada_net::error_chain::chain;
+use tamada_os::clock::{Deadline, mono};
 use tamada_process::{child, shell_words};
 
 use super::backlog::Preparation;

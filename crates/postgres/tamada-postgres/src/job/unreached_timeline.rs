@@ -11,7 +11,7 @@
 use std::time::Duration;
 
 use tamada_model::{Lineage, State, Timeline, WalPoint};
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 
 use super::JobHandle;
 use super::start::Start;

@@ -8,7 +8,7 @@ use tamada_model::{
     Backup, Catalog, Cure, Foreign, Lineage, Lsn, RepositoryCheck, Restorability, SegmentSize, SystemId, WalBytes,
     WalPoint, Wall,
 };
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 
 use super::{PgBackRest, Recheck, Repository, TIMEOUT, info, why_unreadable};
 use crate::connect::StatementTimeout;

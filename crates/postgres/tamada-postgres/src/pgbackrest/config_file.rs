@@ -119,7 +119,7 @@ fn write_changed(path: &Path, sections: &str) -> Result<(), PgError> {
     if passfile::is_private(path) && fs::read_to_string(path).is_ok_and(|old| old == text) {
         return Ok(());
     }
-    tamada_net::file::replace(path, text.as_bytes(), 0o600).map_err(PgError::file("writing", path))
+    tamada_os::file::replace(path, text.as_bytes(), 0o600).map_err(PgError::file("writing", path))
 }
 
 type Options = BTreeMap<String, String>;

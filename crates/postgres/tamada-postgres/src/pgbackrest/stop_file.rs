@@ -55,7 +55,7 @@ impl StopFile {
         match wanted.map(|stop| self.text(stop)) {
             Some(text) if text != found => {
                 let directory = self.path.parent().map_or(Ok(()), fs::create_dir_all);
-                let written = directory.and_then(|()| tamada_net::file::replace(&self.path, text.as_bytes(), 0o600));
+                let written = directory.and_then(|()| tamada_os::file::replace(&self.path, text.as_bytes(), 0o600));
                 written.map_err(PgError::file("writing", &self.path))?;
             }
             None if found.starts_with(STOP_TEXT) => {

@@ -14,7 +14,7 @@ use crate::supervisor::conf_path;
 use crate::{PgError, Postgres};
 use tamada_model::document::scalar_text;
 use tamada_model::{CatalogDepth, CatalogError, ManagedRepository, PostgresConfig, RepositoryUrl, Role, SystemId};
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 use tamada_pg_client::{Client, ClientError, os_user_name};
 use tamada_process::{child, pasteable};
 

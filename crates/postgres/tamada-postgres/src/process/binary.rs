@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tamada_model::{ChangedValue, PgVersion};
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 use tamada_process::{child, pasteable, table};
 
 use crate::tools::{self, Tool};

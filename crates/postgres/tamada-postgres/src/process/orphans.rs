@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
-use tamada_net::clock::boottime;
+use tamada_os::clock::boottime;
 use tamada_process::table;
 
 use super::pid_file::PidFile;

@@ -12,7 +12,7 @@ use std::io;
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
-use tamada_net::clock::{Deadline, mono};
+use tamada_os::clock::{Deadline, mono};
 use tamada_process::disk::run_on_new_thread;
 use tamada_process::table;
 use tamada_process::watched::settled;

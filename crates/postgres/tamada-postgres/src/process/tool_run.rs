@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use tamada_model::{Mono, Progress, Wait};
-use tamada_net::clock::mono;
+use tamada_os::clock::mono;
 use tamada_process::child::ChildError;
 use tamada_process::{child, pasteable};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tamada_model::{CopyProofs, Lsn, PendingConfiguration};
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 
 use super::record::SlotRecord;
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use postgres_protocol::escape::{escape_identifier, escape_literal};
 use tamada_model::{Live, PgMajor, Slot, SlotPlan};
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 use tamada_pg_client::Client;
 
 use super::is_table_copy;

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tamada_model::{Awaited, CRASH_LOOP, ControlState, Mono, Overdue, Probe};
-use tamada_net::clock::mono;
+use tamada_os::clock::mono;
 
 use crate::Postgres;
 use crate::job::start_failure::{CapturedOutput, last_crash};

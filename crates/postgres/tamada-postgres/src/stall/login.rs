@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_model::{Awaited, LoginObstacle, Mono, Overdue, Preload, Probe};
-use tamada_net::clock::mono;
+use tamada_os::clock::mono;
 use tamada_pg_client::{Client, Row};
 use tamada_process::pasteable;
 use tokio::task::JoinSet;

@@ -25,7 +25,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use std::time::Duration;
 
 use tamada_model::{Awaited, Live, Lsn, Mono, Overdue, Probe, Role};
-use tamada_net::clock::mono;
+use tamada_os::clock::mono;
 use tamada_process::runner::Runner;
 
 use crate::Postgres;

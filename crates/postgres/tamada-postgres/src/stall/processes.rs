@@ -5,7 +5,7 @@ use std::{fs, io};
 use rustix::net::{Shutdown, shutdown};
 use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, Signal, pidfd_getfd, pidfd_open};
 use tamada_model::{Awaited, Mono, Overdue};
-use tamada_net::clock::mono;
+use tamada_os::clock::mono;
 use tamada_process::table;
 
 use super::wait::{Wait, Witness};

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tamada_model::{Awaited, Lsn, Mono, Overdue};
-use tamada_net::clock::mono;
+use tamada_os::clock::mono;
 
 /// A check is not reported before it has taken this long.
 const LATE: Duration = Duration::from_millis(500);

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tamada_model::PgMajor;
-use tamada_net::clock::unix_seconds;
+use tamada_os::clock::unix_seconds;
 
 use super::ownership;
 use crate::Postgres;

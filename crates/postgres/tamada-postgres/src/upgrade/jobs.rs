@@ -6,7 +6,7 @@ use tamada_model::UpgradeStage::{Building, Built, Exchanged, Exchanging, Prepari
 use tamada_model::{
     FollowUp, FollowUps, JobEnd, Role, SystemId, UpgradeCheck, UpgradeJob, UpgradePlan, UpgradeTask, Wait,
 };
-use tamada_net::clock::{Deadline, mono};
+use tamada_os::clock::{Deadline, mono};
 
 use super::marker::Marker;
 use super::{MajorUpgrade, Step, refused};

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
 use futures_util::future::BoxFuture;
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 use tokio::sync::mpsc;
 
 use super::MajorUpgrade;

@@ -86,7 +86,7 @@ impl Marker {
     }
 
     pub fn save(&self) -> Result<(), PgError> {
-        tamada_net::file::replace(&self.path, self.text(), 0o600).map_err(PgError::file("writing", &self.path))
+        tamada_os::file::replace(&self.path, self.text(), 0o600).map_err(PgError::file("writing", &self.path))
     }
 
     pub fn text(&self) -> String {

@@ -65,7 +65,7 @@ impl Step<'_> {
         let save = move |_: &_| {
             // A backup may read the data with the group's access.
             let (path, mode) = (directory.join(FILE), fs::metadata(&directory).map(|it| it.mode() & 0o640));
-            mode.and_then(|mode| tamada_net::file::replace(&path, text, mode)).map_err(PgError::file("writing", &path))
+            mode.and_then(|mode| tamada_os::file::replace(&path, text, mode)).map_err(PgError::file("writing", &path))
         };
         self.files.run(save).await
     }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use rustix::fs::{MemfdFlags, Mode, memfd_create};
 use rustix::process::{Pid, Signal, kill_process};
 use tamada_model::{PgMajor, Wait};
-use tamada_net::clock::mono;
+use tamada_os::clock::mono;
 use tamada_pg_client::dsn;
 use tamada_process::activity::Activity;
 use tamada_process::{child, pasteable, table};

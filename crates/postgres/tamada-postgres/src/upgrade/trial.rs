@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use tamada_model::PgMajor;
 use tamada_model::document::scalar_text;
-use tamada_net::clock::mono;
+use tamada_os::clock::mono;
 
 use super::Step;
 use super::directories::create_private;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 use tamada_model::{Live, Lsn, Mono, Probe, Role, Wait};
-use tamada_net::clock::mono;
+use tamada_os::clock::mono;
 use tamada_process::activity::{Activity, Work};
 
 use super::{SAMPLE_INTERVAL, Watch, lock, with_programs};

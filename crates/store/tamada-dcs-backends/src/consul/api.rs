@@ -8,9 +8,10 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 use tamada_dcs::DcsError;
 use tamada_model::Secret;
-use tamada_net::clock::Deadline;
 use tamada_net::tls::ClientOptions;
-use tamada_net::{Cause, Detail, locked};
+use tamada_net::{Cause, Detail};
+use tamada_os::clock::Deadline;
+use tamada_os::locked;
 
 use crate::http::{
     Answer, ApiError, Client, Endpoint, HeaderName, HeaderValue, Method, Options, Repeat, Request, Response, Verdict,

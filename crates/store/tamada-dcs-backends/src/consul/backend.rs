@@ -8,8 +8,8 @@ use tamada_dcs::DcsError;
 use tamada_dcs::kv::{KvBackend, KvDcs};
 use tamada_dcs::local_state::LocalState;
 use tamada_model::{ConsulConfig, ConsulConsistency, DcsConfig, DcsScope};
-use tamada_net::locked;
 use tamada_net::tls::{ClientOptions, TlsClient, Verify};
+use tamada_os::locked;
 
 use crate::consul::api::{self, Access, Api};
 use crate::consul::restore::Memory;

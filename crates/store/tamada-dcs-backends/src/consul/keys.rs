@@ -4,8 +4,8 @@ use tamada_dcs::kv::{Item, KeyOps, Precondition, after_lost_reply};
 use tamada_dcs::local_state::NAMESPACE_SEARCH_LIMIT;
 use tamada_dcs::{DcsError, WriteResult};
 use tamada_dcs_lock::txn::version;
-use tamada_net::clock::Deadline;
-use tamada_net::locked;
+use tamada_os::clock::Deadline;
+use tamada_os::locked;
 
 use crate::consul::backend::Consul;
 use crate::consul::store::{Entry, index};

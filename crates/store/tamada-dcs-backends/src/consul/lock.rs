@@ -11,8 +11,8 @@ use tamada_dcs::local_state::PendingWrites;
 use tamada_dcs::{DcsError, Grant, LockResult, Reset, WriteResult, interrupted};
 use tamada_dcs_lock::txn::version;
 use tamada_model::ShutdownPosition;
-use tamada_net::clock::Deadline;
-use tamada_net::locked;
+use tamada_os::clock::Deadline;
+use tamada_os::locked;
 use tamada_wire::keys::{LEADER, RENEWAL, STATUS, parse_status, status_json};
 use tracing::warn;
 

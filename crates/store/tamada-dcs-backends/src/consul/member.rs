@@ -5,7 +5,7 @@ use tamada_dcs::local_state::Published;
 use tamada_dcs::{DcsError, WriteResult};
 use tamada_dcs_lock::txn::version;
 use tamada_model::Member;
-use tamada_net::clock::{Deadline, mono};
+use tamada_os::clock::{Deadline, mono};
 use tamada_wire::keys::member_key;
 
 use crate::consul::backend::Consul;

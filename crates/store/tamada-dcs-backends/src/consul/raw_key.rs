@@ -6,8 +6,8 @@ use std::time::Duration;
 use tamada_dcs::raw_key::{LIST_LIMIT, RawKey};
 use tamada_dcs::{BoxFuture, DcsError};
 use tamada_model::{ConsulConsistency, Secret, TlsFiles};
-use tamada_net::clock::Deadline;
 use tamada_net::tls::ClientOptions;
+use tamada_os::clock::Deadline;
 use tokio::sync::Notify;
 
 use crate::consul::api::{Access, Api};

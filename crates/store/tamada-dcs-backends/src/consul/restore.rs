@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use tamada_dcs::{DcsError, Reset};
 use tamada_model::Mono;
-use tamada_net::clock::{Deadline, mono};
-use tamada_net::locked;
+use tamada_os::clock::{Deadline, mono};
+use tamada_os::locked;
 use tamada_wire::keys::LEADER;
 use tracing::warn;
 

@@ -6,8 +6,8 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tamada_dcs::DcsError;
 use tamada_model::{ConsulService, DcsTimeouts, Member, MemberName, Role, Secret, State};
-use tamada_net::clock::Deadline;
-use tamada_net::locked;
+use tamada_os::clock::Deadline;
+use tamada_os::locked;
 use tracing::{info, warn};
 
 use crate::consul::api::Api;

@@ -11,8 +11,8 @@ use std::time::Duration;
 use serde_json::json;
 use tamada_dcs::DcsError;
 use tamada_model::{DcsTimeouts, Mono};
-use tamada_net::clock::{Deadline, mono};
-use tamada_net::locked;
+use tamada_os::clock::{Deadline, mono};
+use tamada_os::locked;
 
 use crate::consul::api::{Api, json, malformed, mentions, message};
 use crate::http::{ApiError, Response};

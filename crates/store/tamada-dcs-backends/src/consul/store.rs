@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 use tamada_dcs::DcsError;
 use tamada_model::{ConsulConsistency, KeyVersion};
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 
 use crate::consul::api::{Api, json, malformed, refuses_name};
 use crate::http::Response;

@@ -6,7 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use tamada_dcs::DcsError;
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 
 use crate::consul::api::{Api, json, malformed};
 use crate::consul::store::Entry;

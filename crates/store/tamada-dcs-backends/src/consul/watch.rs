@@ -6,8 +6,8 @@ use std::time::Duration;
 use tamada_dcs::DcsError;
 use tamada_dcs::kv::WatchOps;
 use tamada_dcs::notify::{ChangeSender, KeyEvent};
-use tamada_net::clock::Deadline;
-use tamada_net::locked;
+use tamada_os::clock::Deadline;
+use tamada_os::locked;
 use tamada_wire::keys::RENEWAL;
 use tracing::debug;
 

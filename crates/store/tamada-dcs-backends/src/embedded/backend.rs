@@ -8,8 +8,8 @@ use tamada_dcs::kv::{KvBackend, KvDcs};
 use tamada_dcs::local_state::LocalState;
 use tamada_dcs_lock::Holder;
 use tamada_model::DcsScope;
-use tamada_net::clock::mono;
-use tamada_net::locked;
+use tamada_os::clock::mono;
+use tamada_os::locked;
 use tamada_raft::{Client, Revision};
 
 use super::lease::Lease;

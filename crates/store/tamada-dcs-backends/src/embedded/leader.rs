@@ -8,8 +8,8 @@ use tamada_dcs::{Grant, LockResult, Reset, WriteResult};
 use tamada_dcs_lock::txn::{Op, Reply};
 use tamada_dcs_lock::{Access, Holder, Operation, Response};
 use tamada_model::{ShutdownPosition, Takeover};
-use tamada_net::clock::Deadline;
-use tamada_net::locked;
+use tamada_os::clock::Deadline;
+use tamada_os::locked;
 use tamada_raft::Refusal;
 
 use super::backend::Embedded;

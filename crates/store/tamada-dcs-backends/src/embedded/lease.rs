@@ -10,8 +10,8 @@ use tamada_dcs::DcsError;
 use tamada_dcs_lock::Response;
 use tamada_dcs_lock::lease::{MemberLease, grant_txn};
 use tamada_dcs_lock::txn::{LeaseId, Txn};
-use tamada_net::clock::{Deadline, mono};
-use tamada_net::locked;
+use tamada_os::clock::{Deadline, mono};
+use tamada_os::locked;
 use tamada_raft::Refusal;
 use tracing::debug;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tamada_dcs::raw_key::{LIST_LIMIT, RawKey};
 use tamada_dcs::{BoxFuture, DcsError};
 use tamada_model::RaftConfig;
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 use tamada_raft::{Client, Consistency, KeyValue, Keys, Part, Range, StoreError};
 use tokio::sync::Notify;
 

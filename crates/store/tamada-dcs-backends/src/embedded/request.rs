@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tamada_dcs::{DcsError, WriteResult};
 use tamada_dcs_lock::txn::version;
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 use tamada_raft::{Consistency, Outcome, RangeReply, Refusal, Revision, StoreError as Cause, Submitted, Txn, TxnReply};
 use tracing::{debug, warn};
 

@@ -10,7 +10,7 @@ use tamada_dcs::kv::{Intent, KeyOps, KvBackend, LockOps, publish_member};
 use tamada_dcs::local_state::PendingWrites;
 use tamada_dcs_lock::{Next, Operation};
 use tamada_model::{DcsScope, DcsTimeouts, Lsn, Member, MemberName, ShutdownPosition, Timeline};
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 use tamada_raft::transport::Security;
 use tamada_raft::{Client, KeyValue, Outcome, Refusal, Submitted, Txn, Voter, VoterConfig};
 use tamada_testing::free_port;

@@ -8,7 +8,7 @@ use tamada_dcs::{DcsError, WriteResult};
 use tamada_dcs_lock::lease::touch_txn;
 use tamada_dcs_lock::txn::{revision, version};
 use tamada_model::{DcsTimeouts, Member};
-use tamada_net::clock::{Deadline, mono};
+use tamada_os::clock::{Deadline, mono};
 use tamada_raft::{KeyValue, Keys, Part, Range};
 
 use super::backend::Embedded;

@@ -7,9 +7,9 @@ use base64::engine::general_purpose::STANDARD;
 use tamada_dcs::{DcsError, Reset};
 use tamada_etcd_proto::ResponseHeader;
 use tamada_model::{DcsTimeouts, Etcd2Config, Secret};
-use tamada_net::clock::mono;
 use tamada_net::dns::Dns;
-use tamada_net::locked;
+use tamada_os::clock::mono;
+use tamada_os::locked;
 use tracing::warn;
 
 use crate::etcd_shared::LoginSettings;

@@ -4,8 +4,8 @@ use tamada_dcs::kv::{Item, KeyOps, MemberOps, Precondition, after_lost_reply};
 use tamada_dcs::local_state::Published;
 use tamada_dcs::{DcsError, WriteResult};
 use tamada_model::Member;
-use tamada_net::clock::mono;
-use tamada_net::locked;
+use tamada_os::clock::mono;
+use tamada_os::locked;
 
 use crate::etcd_shared::version;
 use crate::etcd2::reply::Outcome;

@@ -10,7 +10,7 @@ use tamada_dcs::kv::{Intent, Item, KeyOps, LockOps, Precondition};
 use tamada_dcs::local_state::PendingWrites;
 use tamada_dcs::{DcsError, Grant, LockResult, Reset, WriteResult};
 use tamada_model::ShutdownPosition;
-use tamada_net::locked;
+use tamada_os::locked;
 use tamada_wire::keys::{LEADER, RENEWAL, STATUS, parse_status, status_json};
 
 use crate::etcd_shared::version;

@@ -6,9 +6,9 @@ use std::time::Duration;
 use serde_json::Value;
 use tamada_dcs::DcsError;
 use tamada_model::{Etcd2Config, Mono};
-use tamada_net::clock::mono;
 use tamada_net::dns::Dns;
-use tamada_net::locked;
+use tamada_os::clock::mono;
+use tamada_os::locked;
 use tracing::debug;
 
 use crate::etcd_shared::configured;

@@ -14,11 +14,12 @@ use std::time::Duration;
 use tamada_dcs::{DcsError, Reset};
 use tamada_etcd_proto::{Call, HasHeader, RangeRequest, ResponseHeader, StatusRequest};
 use tamada_model::{DcsTimeouts, Etcd3Config, Mono};
-use tamada_net::clock::{Deadline, mono};
+use tamada_net::Detail;
 use tamada_net::dns::Dns;
 use tamada_net::resolver::Dial;
 use tamada_net::tls::{Reloading, TlsClient};
-use tamada_net::{Detail, locked};
+use tamada_os::clock::{Deadline, mono};
+use tamada_os::locked;
 use tonic::Status;
 use tracing::{debug, info, warn};
 

@@ -14,8 +14,8 @@ use tamada_dcs_lock::txn::{Op, Reply, Txn};
 use tamada_dcs_lock::{Access, Holder, Operation, Response};
 use tamada_etcd_proto::TxnResponse;
 use tamada_model::{ShutdownPosition, Takeover};
-use tamada_net::clock::Deadline;
-use tamada_net::locked;
+use tamada_os::clock::Deadline;
+use tamada_os::locked;
 
 use super::backend::Etcd;
 use super::classify_error::describe;

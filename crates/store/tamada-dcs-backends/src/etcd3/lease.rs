@@ -11,8 +11,8 @@ use std::time::Duration;
 use tamada_dcs::local_state::LocalState;
 use tamada_etcd_proto::{LeaseGrantRequest, LeaseKeepAliveRequest};
 use tamada_model::Mono;
-use tamada_net::clock::{Deadline, mono};
-use tamada_net::locked;
+use tamada_os::clock::{Deadline, mono};
+use tamada_os::locked;
 use tracing::debug;
 
 use super::classify_error::is_lease_lost;

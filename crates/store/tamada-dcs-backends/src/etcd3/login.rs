@@ -4,7 +4,8 @@ use std::sync::Mutex;
 
 use tamada_etcd_proto::AuthenticateRequest;
 use tamada_model::Secret;
-use tamada_net::{Detail, locked};
+use tamada_net::Detail;
+use tamada_os::locked;
 
 use super::classify_error::is_auth_off;
 use super::client::RequestError;

@@ -10,8 +10,8 @@ use tamada_etcd_proto::{
     KeyValue, RangeRequest, WATCH_PATH, WatchCreateRequest, WatchRequest, WatchRequestKind, WatchResponse,
 };
 use tamada_model::{Etcd3Config, EtcdEndpoints, Secret, Settings, TlsFiles};
-use tamada_net::clock::Deadline;
-use tamada_net::locked;
+use tamada_os::clock::Deadline;
+use tamada_os::locked;
 use tamada_raft::Keys;
 use tokio::sync::Notify;
 

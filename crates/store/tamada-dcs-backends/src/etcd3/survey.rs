@@ -6,8 +6,9 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tamada_etcd_proto::{MemberListRequest, StatusRequest, StatusResponse};
 use tamada_model::{Etcd3Config, Settings};
-use tamada_net::clock::Deadline;
-use tamada_net::{Detail, locked};
+use tamada_net::Detail;
+use tamada_os::clock::Deadline;
+use tamada_os::locked;
 
 use super::client::{Client, RequestError};
 use super::rpc::{Connection, detail};

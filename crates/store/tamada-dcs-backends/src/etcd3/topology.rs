@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use tamada_etcd_proto::MemberListRequest;
 use tamada_model::Mono;
-use tamada_net::clock::{Deadline, mono};
-use tamada_net::locked;
 use tamada_net::tls::{Reloading, TlsClient};
+use tamada_os::clock::{Deadline, mono};
+use tamada_os::locked;
 use tracing::debug;
 
 use super::client::Client;

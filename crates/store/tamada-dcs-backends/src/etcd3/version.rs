@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 
-use tamada_net::locked;
+use tamada_os::locked;
 use tracing::warn;
 
 use crate::http::Endpoint;

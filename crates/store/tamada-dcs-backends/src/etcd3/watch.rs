@@ -8,7 +8,7 @@ use tamada_dcs::notify::{ChangeSender, KeyEvent};
 use tamada_etcd_proto::{
     WATCH_PATH, WatchCreateRequest, WatchEvent, WatchEventKind, WatchRequest, WatchRequestKind, WatchResponse,
 };
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 use tamada_wire::keys::RENEWAL;
 use tracing::debug;
 

@@ -5,7 +5,7 @@ use tamada_dcs::local_state::{NAMESPACE_SEARCH_LIMIT, Published};
 use tamada_dcs::{DcsError, WriteResult};
 use tamada_etcd_proto::{Call, DeleteRangeRequest, KeyValue, RangeRequest, ResponseHeader};
 use tamada_model::Member;
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 use tracing::error;
 
 use super::backend::Etcd;

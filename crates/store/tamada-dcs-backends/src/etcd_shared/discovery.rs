@@ -1,8 +1,8 @@
 //! Finds etcd nodes through DNS SRV records.
 
 use serde_json::Value;
-use tamada_net::clock::Deadline;
 use tamada_net::dns::{Dns, SrvTarget};
+use tamada_os::clock::Deadline;
 
 use crate::http::{Client, Endpoint, Request};
 

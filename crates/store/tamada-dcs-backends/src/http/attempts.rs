@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use tamada_net::Detail;
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 
 /// The pause after the first round of failures. It doubles with each round.
 const FIRST_PAUSE: Duration = Duration::from_millis(100);

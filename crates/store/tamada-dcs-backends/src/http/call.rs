@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tamada_net::Detail;
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 
 use crate::http::client::{AttemptError, Outstanding, Route, TIMED_OUT};
 use crate::http::{Answer, Attempts, Client, Error, Repeat, Request, Response, Verdict};

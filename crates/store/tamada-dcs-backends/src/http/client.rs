@@ -8,12 +8,13 @@ use http::header::{HOST, USER_AGENT};
 use http_body_util::Full;
 use hyper::body::Incoming;
 use tamada_net::address::host_header;
-use tamada_net::clock::{Deadline, boottime};
 use tamada_net::error_chain::chain;
 use tamada_net::http::connection::Message;
 use tamada_net::resolver::Dial;
 use tamada_net::tls::{ClientOptions, PeerAlert, PemIdentity, Reloading, TlsClient};
-use tamada_net::{Detail, Stream, locked};
+use tamada_net::{Detail, Stream};
+use tamada_os::clock::{Deadline, boottime};
+use tamada_os::locked;
 use tokio::sync::watch;
 use tracing::{debug, info};
 

@@ -8,8 +8,8 @@ use std::fmt;
 use std::time::Duration;
 
 use tamada_net::address::{authority, unbracket};
-use tamada_net::clock::Deadline;
 use tamada_net::resolver::{Dial, Resolver};
+use tamada_os::clock::Deadline;
 
 /// Longer than the election in which the other nodes fail requests too.
 const AVOID_FOR: Duration = Duration::from_secs(5);

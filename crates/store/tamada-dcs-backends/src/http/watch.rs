@@ -4,8 +4,8 @@
 //! the probes, so a watch also ends when any other call gives up on the endpoint.
 
 use bytes::{Bytes, BytesMut};
-use tamada_net::clock::Deadline;
 use tamada_net::http::connection::BODY_MAX;
+use tamada_os::clock::Deadline;
 use tokio::sync::watch;
 
 use crate::http::client::{AttemptError, Outstanding, Route, Started, TIMED_OUT, failure};

@@ -7,8 +7,8 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 use tamada_dcs::DcsError;
 use tamada_model::{KubernetesConfig, Wall};
-use tamada_net::locked;
 use tamada_net::tls::TlsClient;
+use tamada_os::locked;
 
 use crate::http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE};
 use crate::http::{

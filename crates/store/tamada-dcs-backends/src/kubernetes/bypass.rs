@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use serde_json::Value;
 use tamada_model::Mono;
-use tamada_net::clock::mono;
-use tamada_net::locked;
+use tamada_os::clock::mono;
+use tamada_os::locked;
 use tracing::{debug, warn};
 
 use crate::http::{Deadline, Endpoint, Request};

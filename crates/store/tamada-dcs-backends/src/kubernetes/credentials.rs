@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use tamada_dcs::DcsError;
 use tamada_model::{KubernetesAccess, Mono};
-use tamada_net::clock::mono;
-use tamada_net::locked;
 use tamada_net::tls::PemIdentity;
+use tamada_os::clock::mono;
+use tamada_os::locked;
 use tracing::warn;
 
 use crate::http::{Deadline, Endpoint, HeaderValue};

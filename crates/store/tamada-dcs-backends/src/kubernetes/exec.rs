@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use tamada_dcs::DcsError;
 use tamada_model::Mono;
-use tamada_net::clock::{Deadline, mono};
-use tamada_net::locked;
+use tamada_os::clock::{Deadline, mono};
+use tamada_os::locked;
 use tokio::sync::watch;
 use tracing::warn;
 
@@ -144,7 +144,7 @@ impl Plugin {
     }
 
     fn record(&self, result: Result<Issued, ExecError>) {
-        let now = tamada_net::clock::now();
+        let now = tamada_os::clock::now();
         self.state.send_modify(|state| {
             (state.is_running, state.is_awaited, state.last_run_ended) = (false, false, Some(now.mono));
             state.consecutive_failures = if result.is_ok() { 0 } else { state.consecutive_failures.saturating_add(1) };

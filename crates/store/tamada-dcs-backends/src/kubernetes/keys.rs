@@ -4,7 +4,7 @@ use futures_util::future::join_all;
 use tamada_dcs::kv::{Item, KeyOps, Precondition};
 use tamada_dcs::local_state::NAMESPACE_SEARCH_LIMIT;
 use tamada_dcs::{DcsError, WriteResult};
-use tamada_net::clock::mono;
+use tamada_os::clock::mono;
 use tamada_wire::keys::{INITIALIZE, MEMBERS};
 
 use crate::http::{ApiError, Deadline, Method, Repeat, Request};

@@ -9,7 +9,7 @@ use futures_util::future::{try_join, try_join_all};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use tamada_dcs::DcsError;
 use tamada_model::{KeyVersion, Mono, Wall};
-use tamada_net::clock::mono;
+use tamada_os::clock::mono;
 use tamada_wire::keys::{FAILOVER, PITR, UPGRADE, parse_failover, parse_pitr, parse_upgrade};
 
 use crate::http::{Deadline, Request};

@@ -9,7 +9,7 @@ use tamada_dcs::kv::{Intent, LockOps};
 use tamada_dcs::local_state::PendingWrites;
 use tamada_dcs::{Grant, LockResult, Reset, WriteResult};
 use tamada_model::{ShutdownPosition, Wall};
-use tamada_net::clock::mono;
+use tamada_os::clock::mono;
 use tamada_wire::keys::{RENEWAL, STATUS, parse_status, status_json};
 use tamada_wire::time::ZonedTime;
 
@@ -98,7 +98,7 @@ impl Kubernetes {
                 return Plan::Conflict;
             }
             let stored = state.lock.stored();
-            let mut record = next_record(stored, own, &self.me, seconds, tamada_net::clock::now().wall);
+            let mut record = next_record(stored, own, &self.me, seconds, tamada_os::clock::now().wall);
             if let Some(tenure) = tenure.filter(|tenure| tenure.replaces == *stored) {
                 record.acquire_time.clone_from(&tenure.acquire_time);
             }

@@ -11,7 +11,7 @@ use tamada_dcs::kv::{Item, MemberOps};
 use tamada_dcs::local_state::Published;
 use tamada_dcs::{DcsError, WriteResult};
 use tamada_model::{KubernetesConfig, Member, Role, State};
-use tamada_net::clock::mono;
+use tamada_os::clock::mono;
 use tamada_wire::keys::MEMBERS;
 
 use crate::http::{ApiError, Deadline, Request};

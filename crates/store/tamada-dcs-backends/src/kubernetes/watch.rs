@@ -12,7 +12,7 @@ use tamada_dcs::DcsError;
 use tamada_dcs::kv::WatchOps;
 use tamada_dcs::notify::{ChangeSender, KeyEvent};
 use tamada_model::{KeyVersion, Mono};
-use tamada_net::clock::mono;
+use tamada_os::clock::mono;
 use tamada_wire::keys::RENEWAL;
 use tracing::debug;
 

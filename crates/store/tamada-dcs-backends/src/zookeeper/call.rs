@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_dcs::{DcsError, WriteResult};
-use tamada_net::clock::Deadline;
-use tamada_net::{Detail, locked};
+use tamada_net::Detail;
+use tamada_os::clock::Deadline;
+use tamada_os::locked;
 use tracing::debug;
 
 use crate::zookeeper::backend::ZooKeeper;

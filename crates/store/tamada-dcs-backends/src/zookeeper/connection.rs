@@ -7,9 +7,10 @@ use std::task::{Context, Waker};
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes, BytesMut};
-use tamada_net::clock::Deadline;
 use tamada_net::tls::PeerAlert;
-use tamada_net::{Detail, Stream, locked};
+use tamada_net::{Detail, Stream};
+use tamada_os::clock::Deadline;
+use tamada_os::locked;
 use tokio::io::{AsyncReadExt as _, AsyncWrite as _, AsyncWriteExt as _, ReadHalf, WriteHalf};
 use tokio::sync::{broadcast, mpsc, oneshot};
 use tokio::task::AbortHandle;

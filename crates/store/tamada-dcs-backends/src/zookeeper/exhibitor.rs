@@ -10,10 +10,11 @@ use std::time::Duration;
 use serde_json::Value;
 use tamada_model::{ExhibitorConfig, Mono};
 use tamada_net::address::{authority, host_header, unbracket};
-use tamada_net::clock::{Deadline, mono};
+use tamada_net::http;
 use tamada_net::resolver::Resolver;
 use tamada_net::tls::{ClientOptions, Reloading};
-use tamada_net::{http, locked};
+use tamada_os::clock::{Deadline, mono};
+use tamada_os::locked;
 use tokio::task::JoinSet;
 use tracing::{debug, info, warn};
 

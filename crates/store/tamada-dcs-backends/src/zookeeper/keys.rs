@@ -3,8 +3,8 @@
 use tamada_dcs::backend::{Item, KeyOps, Precondition, after_lost_reply};
 use tamada_dcs::local_state::NAMESPACE_SEARCH_LIMIT;
 use tamada_dcs::{DcsError, WriteResult};
-use tamada_net::clock::Deadline;
-use tamada_net::locked;
+use tamada_os::clock::Deadline;
+use tamada_os::locked;
 use tamada_wire::keys::{CLUSTER_KEYS, INITIALIZE, MEMBERS};
 
 use crate::zookeeper::backend::ZooKeeper;

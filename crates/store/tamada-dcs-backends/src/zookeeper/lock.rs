@@ -11,8 +11,8 @@ use tamada_dcs::backend::{Intent, KvBackend, LockOps};
 use tamada_dcs::local_state::PendingWrites;
 use tamada_dcs::{DcsError, Grant, LockResult, Reset, WriteResult, interrupted};
 use tamada_model::ShutdownPosition;
-use tamada_net::clock::{Deadline, mono};
-use tamada_net::locked;
+use tamada_os::clock::{Deadline, mono};
+use tamada_os::locked;
 use tamada_wire::keys::{LEADER, RENEWAL, STATUS, member_key, parse_status, status_json};
 
 use crate::zookeeper::backend::ZooKeeper;

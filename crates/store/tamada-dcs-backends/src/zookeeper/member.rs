@@ -4,8 +4,8 @@ use tamada_dcs::kv::{Item, MemberOps};
 use tamada_dcs::local_state::Published;
 use tamada_dcs::{DcsError, WriteResult};
 use tamada_model::Member;
-use tamada_net::clock::{Deadline, mono};
-use tamada_net::locked;
+use tamada_os::clock::{Deadline, mono};
+use tamada_os::locked;
 use tamada_wire::keys::{LEADER, member_key};
 
 use crate::zookeeper::backend::ZooKeeper;

@@ -9,9 +9,9 @@ use std::sync::{Arc, Mutex};
 
 use tamada_model::ExhibitorConfig;
 use tamada_net::address::authority;
-use tamada_net::clock::Deadline;
-use tamada_net::locked;
 use tamada_net::resolver::{Dial, Resolver, count_servers};
+use tamada_os::clock::Deadline;
+use tamada_os::locked;
 
 use crate::zookeeper::exhibitor::Discovery;
 

@@ -14,9 +14,10 @@ use std::time::Duration;
 
 use tamada_dcs::DcsError;
 use tamada_model::Mono;
-use tamada_net::clock::{Deadline, mono};
 use tamada_net::resolver::Dial;
-use tamada_net::{Detail, Stream, locked};
+use tamada_net::{Detail, Stream};
+use tamada_os::clock::{Deadline, mono};
+use tamada_os::locked;
 use tracing::{debug, warn};
 
 use crate::zookeeper::backend::ZooKeeper;

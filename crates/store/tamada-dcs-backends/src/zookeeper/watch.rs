@@ -8,7 +8,7 @@ use std::sync::Arc;
 use tamada_dcs::DcsError;
 use tamada_dcs::backend::WatchOps;
 use tamada_dcs::notify::{ChangeSender, KeyEvent, NOTIFIED_KEYS};
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 use tamada_wire::keys::{MEMBERS, RENEWAL, STATUS};
 use tracing::debug;
 

@@ -7,8 +7,8 @@ use tamada_dcs_backends::etcd3::Endpoint;
 use tamada_dcs_backends::etcd3::rpc::{Connection, Token};
 pub use tamada_etcd_proto::LeaseRevokeRequest as Revoke;
 use tamada_etcd_proto::{AuthenticateRequest, Call, HasHeader, ResponseHeader};
-use tamada_net::clock::Deadline;
 use tamada_net::resolver::Resolver;
+use tamada_os::clock::Deadline;
 
 pub async fn call<C: Call>(port: u16, request: C) -> C::Answer {
     try_call(port, request).await.expect("etcd accepts the request")

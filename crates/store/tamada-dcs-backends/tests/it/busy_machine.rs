@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tamada_dcs::conformance::{Backend, CHECKS, Check, Guarantees};
 use tamada_dcs::{BoxFuture, Dcs};
-use tamada_net::clock::mono;
+use tamada_os::clock::mono;
 use tamada_raft::{Client, Txn};
 use tokio::task::JoinHandle;
 

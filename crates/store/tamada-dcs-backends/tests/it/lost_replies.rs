@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tamada_dcs::{Change, Dcs, UpdateError, WriteResult, key, update};
 use tamada_model::{Cluster, Document};
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 
 use crate::proxy::{Mode, Proxy};
 use crate::server::{Server, newest};

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tamada_dcs::{Dcs, Renewal, WriteResult};
 use tamada_etcd_proto::{MemberListRequest, StatusRequest};
 use tamada_model::Document;
-use tamada_net::clock::mono;
+use tamada_os::clock::mono;
 use tamada_testing::Pool;
 
 use crate::admin::{self, MoveLeader, RemoveMember};

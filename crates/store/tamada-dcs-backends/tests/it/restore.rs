@@ -6,7 +6,7 @@ use std::time::Duration;
 use tamada_dcs::conformance::times;
 use tamada_dcs::{Dcs, DcsError, Renewal, WriteResult};
 use tamada_model::Document;
-use tamada_net::clock::{Deadline, mono};
+use tamada_os::clock::{Deadline, mono};
 
 use crate::proxy::Proxy;
 use crate::server::{Server, from_debian, newest};

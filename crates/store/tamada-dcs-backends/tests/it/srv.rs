@@ -9,8 +9,8 @@ use tamada_dcs_backends::etcd_shared::discovery::Search;
 use tamada_dcs_backends::etcd2::Etcd2;
 use tamada_dcs_backends::http::{Client, Options};
 use tamada_model::{Etcd2Config, EtcdEndpoints};
-use tamada_net::clock::Deadline;
 use tamada_net::dns::Dns;
+use tamada_os::clock::Deadline;
 use tokio::net::UdpSocket;
 use tokio::task::JoinSet;
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tamada_dcs::{DcsError, Renewal, WriteResult};
-use tamada_net::clock::mono;
+use tamada_os::clock::mono;
 use tamada_testing::free_port;
 
 use crate::proxy::{Mode, Proxy};

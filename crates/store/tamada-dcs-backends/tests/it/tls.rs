@@ -7,7 +7,7 @@ use std::time::Duration;
 use rcgen::{BasicConstraints, Certificate, CertificateParams, DnType, IsCa, Issuer, KeyPair, date_time_ymd};
 use tamada_dcs::DcsError;
 use tamada_model::{Etcd3Config, TlsFiles};
-use tamada_net::clock::mono;
+use tamada_os::clock::mono;
 
 use crate::server::{Server, ServerSpec, newest, wait_until_serving};
 use crate::support::{LONG_TIMEOUT, TIMEOUT, done, open_a};

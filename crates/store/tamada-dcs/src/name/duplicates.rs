@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tamada_dcs_lock::name::with_refusal;
 use tamada_model::{AgentId, Cluster, Code, Duplicate, MemberName};
-use tamada_net::clock;
+use tamada_os::clock;
 use tamada_wire::keys::{duplicates_json, parse_duplicates};
 
 use crate::{AuxiliaryKey, Dcs};

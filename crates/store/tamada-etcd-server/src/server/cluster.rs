@@ -7,7 +7,7 @@ use tamada_etcd_proto::{
     AlarmAction, AlarmRequest, AlarmResponse, AuthenticateRequest, AuthenticateResponse, EtcdMember, MemberListRequest,
     MemberListResponse, StatusRequest, StatusResponse,
 };
-use tamada_net::clock::unix_seconds;
+use tamada_os::clock::unix_seconds;
 use tamada_raft::{MemberStatus, StoreStatus};
 use tonic::Status;
 use tracing::warn;

@@ -238,7 +238,7 @@ impl Node {
             warnings: self.warnings(membership),
             disk_problem: self.disk_problem(),
             is_cut_off: self.is_cut_off(),
-            replaced: Vec::from_iter(tamada_net::replaced::files(std::process::id())),
+            replaced: Vec::from_iter(tamada_os::replaced::files(std::process::id())),
         }
     }
 

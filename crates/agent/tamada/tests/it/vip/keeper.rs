@@ -102,7 +102,7 @@ fn the_keeper_repairs_its_address_and_harms_no_other() {
         // The host's own address comes second, and would be deleted with the first one of its subnet.
         host.ip("address add 10.0.0.1/24 dev net\n address add fd00::1/64 dev net nodad");
         for seconds in [600, 700] {
-            let until = Some(tamada_net::clock::mono() + Duration::from_secs(seconds));
+            let until = Some(tamada_os::clock::mono() + Duration::from_secs(seconds));
             apply(&host, &keeper, "fd00::100/64", "net", Desired::Own { until });
         }
         assert!(addresses().contains("10.0.0.1/24") && !addresses().contains("10.0.0.100"), "{}", addresses());
@@ -157,7 +157,7 @@ fn the_hosts_own_connections_do_not_start_from_a_virtual_ip() {
 #[test]
 fn a_pause_leaves_the_hosts_ipv6_route_alone() {
     with_machines(|| {
-        let leased = || Desired::Own { until: Some(tamada_net::clock::mono() + Duration::from_secs(600)) };
+        let leased = || Desired::Own { until: Some(tamada_os::clock::mono() + Duration::from_secs(600)) };
         // As NetworkManager adds a static address, and one from DHCPv6.
         for own in ["fd00::1/64", "fd00::1/128"] {
             let host = host_with_link();

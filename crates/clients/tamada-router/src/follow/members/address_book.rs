@@ -124,7 +124,7 @@ async fn keep_written(path: PathBuf, mut contents: watch::Receiver<KnownMembers>
         let (file, known) = (path.clone(), contents.borrow_and_update().clone());
         let written = tokio::task::spawn_blocking(move || {
             std::fs::create_dir_all(file.with_file_name(""))?;
-            tamada_net::file::replace(&file, serde_json::to_vec_pretty(&known)?, 0o644)
+            tamada_os::file::replace(&file, serde_json::to_vec_pretty(&known)?, 0o644)
         });
         let Err(error) = written.await.unwrap_or_else(|error| Err(error.into())) else {
             has_failed = false;

@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use hyper::Method;
 use serde_json::{Value, json};
 use tamada_model::{Member, MemberName, Role, WalBytes, units};
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 use tamada_wire::backups::{lsn_target, name_target, time_target};
 use tamada_wire::beside::{BESIDE_PATH, BesideResponse, CopyState, CopyStatus};
 

@@ -2,7 +2,7 @@
 
 use tamada_diagnose::way_back::abort_obstacle;
 use tamada_model::{Cluster, Member, MemberName, NoWayBack, Pitr, PitrPhase, Role};
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 use tamada_wire::rest::{MemberStatus, parse_progress};
 
 use crate::cli::{Args, FORCE};

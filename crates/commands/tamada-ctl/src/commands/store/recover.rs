@@ -6,7 +6,7 @@
 
 use tamada_diagnose::store::NodeStatuses;
 use tamada_model::{RaftConfig, RaftVoter};
-use tamada_net::privilege::{act_as, postgres_in_control_of};
+use tamada_os::privilege::{act_as, postgres_in_control_of};
 use tamada_raft::StoreStatus;
 
 use crate::cli::Args;

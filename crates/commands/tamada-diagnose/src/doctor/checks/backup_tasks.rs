@@ -26,7 +26,7 @@ pub fn backups(input: &Input<'_>, findings: &mut Findings) -> String {
             .add(Status::Note, Code::BackupDamaged, format!("an older backup cannot be restored: {why}"))
             .hint(hint);
     }
-    let now = tamada_net::clock::now().wall;
+    let now = tamada_os::clock::now().wall;
     for task in Task::ALL {
         let (state, command) = (&tasks[task], command(task, input.scope));
         let due = state.request.as_ref().map(|request| request.at).or(state.schedule.as_ref().map(|it| it.next));

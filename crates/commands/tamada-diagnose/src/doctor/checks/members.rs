@@ -56,7 +56,7 @@ pub fn states(input: &Input<'_>, findings: &mut Findings) -> String {
             .add(Status::Warning, Code::MemberAbsent, format!("the member that used the slot {slot} has disappeared"))
             .hint("start its agent; if it was renamed or removed, this ends after member_slots_ttl");
     }
-    let now = tamada_net::clock::now().wall;
+    let now = tamada_os::clock::now().wall;
     for refused in keys.duplicate_names(now) {
         findings
             .add(Status::Warning, Code::DuplicateName, refused.describe(now))

@@ -64,7 +64,7 @@ impl Conf {
                 }
                 edited.extend(line);
             }
-            tamada_net::file::replace(&path, edited, path.metadata()?.mode() & 0o777)
+            tamada_os::file::replace(&path, edited, path.metadata()?.mode() & 0o777)
         };
         let mut files = self.settings.iter().filter(|(_, found, _)| found == name);
         files.try_for_each(|(path, ..)| edit(path).map_err(Error::io("write", path)))

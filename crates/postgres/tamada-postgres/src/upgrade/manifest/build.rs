@@ -6,7 +6,7 @@ use std::io::{self, BufWriter};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 
 use super::format::{self, Entry, RelationFile, Size, Writer};
 use crate::{CancelToken, PgError};

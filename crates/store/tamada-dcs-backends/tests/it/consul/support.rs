@@ -9,7 +9,7 @@ use tamada_dcs::conformance::times;
 use tamada_dcs::{Dcs, WriteResult};
 use tamada_dcs_backends::consul::Consul;
 use tamada_model::{ConsulConfig, DcsScope, Member, MemberName, Role, Secret, State};
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 use tamada_testing::servers::ConsulServer;
 
 pub const TIMEOUT: Duration = Duration::from_secs(30);

@@ -49,7 +49,7 @@ fn print(status: Value) -> String {
 }
 
 fn expiring(token: &str, seconds: i64) -> String {
-    let at = Wall::from_micros(tamada_net::clock::now().wall.micros() + seconds * 1_000_000);
+    let at = Wall::from_micros(tamada_os::clock::now().wall.micros() + seconds * 1_000_000);
     print(json!({"token": token, "expirationTimestamp": at.utc().replace(' ', "T").replace("+00", "Z")}))
 }
 

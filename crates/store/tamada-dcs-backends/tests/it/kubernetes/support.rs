@@ -10,7 +10,7 @@ use tamada_dcs::conformance::times;
 use tamada_dcs::{Dcs, WriteResult};
 use tamada_dcs_backends::kubernetes::Kubernetes;
 use tamada_model::{Cluster, DcsScope, KubernetesAccess, KubernetesConfig, Member, Role, State};
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 use tamada_testing::servers::{KubernetesKind, KubernetesServer, TempDir};
 
 pub const TIMEOUT: Duration = Duration::from_secs(30);

@@ -9,7 +9,7 @@ use tamada_dcs::conformance::times;
 use tamada_dcs::{Dcs, WriteResult};
 use tamada_dcs_backends::zookeeper::ZooKeeper;
 use tamada_model::{DcsScope, MemberName, Secret, ZooKeeperAcl, ZooKeeperConfig, ZooKeeperSession};
-use tamada_net::clock::Deadline;
+use tamada_os::clock::Deadline;
 use tamada_testing::servers::ZooKeeperServer;
 
 /// Long enough for any operation on a healthy server, even on a busy machine.

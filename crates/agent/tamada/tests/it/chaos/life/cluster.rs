@@ -286,7 +286,7 @@ impl Life {
 
     /// Adds a line to `life.log`.
     pub fn note(&self, text: impl std::fmt::Display) {
-        let now = tamada_net::clock::now().wall.utc();
+        let now = tamada_os::clock::now().wall.utc();
         writeln!(self.hosts.cluster.log_file("life"), "{now} {text}").expect("the test directory is writable");
     }
 

@@ -1,0 +1,14 @@
+//! What a process gets from its own host, without a network or a child: the clocks, files, privileges and the terminal.
+
+pub mod clock;
+pub mod file;
+pub mod hidden_input;
+pub mod privilege;
+pub mod replaced;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// Ignores poisoning. For a value that no panic can leave half changed.
+pub fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
