@@ -32,9 +32,9 @@ use tamada_config::{VipAddress, VipConfig, VipRole};
 use tamada_core::{Agent, Event};
 use tamada_fence::capabilities;
 use tamada_fence::guard::AddressDeadlines;
-use tamada_model::{DcsConfig, DcsScope};
+use tamada_model::{DcsConfig, DcsScope, VirtualIp};
 use tamada_os::clock;
-use tamada_vip::{Capability, Desired, Keeper, VipError, VirtualIp};
+use tamada_vip::{Capability, Desired, Keeper, VipError};
 use tamada_wire::rest::StatusView;
 use tokio::sync::{mpsc, watch};
 

@@ -18,8 +18,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tamada_dcs_backends::etcd3::Endpoint;
-use tamada_model::{Secret, TlsFiles};
-use tamada_vip::VirtualIp;
+use tamada_model::{Secret, TlsFiles, VirtualIp};
 
 pub use endpoints::Url;
 pub use flags::{Flags, usage};

@@ -2,7 +2,8 @@
 //! that is not the host's own.
 
 use futures_util::future::join_all;
-use tamada_vip::{Capability, Keeper, VipError, VirtualIp};
+use tamada_model::VirtualIp;
+use tamada_vip::{Capability, Keeper, VipError};
 
 use crate::manager::{basic, hetzner};
 use crate::own_address;

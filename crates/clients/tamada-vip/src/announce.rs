@@ -6,9 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV6};
 use std::time::Duration;
 
 use socket2::{Domain, Protocol, SockAddr, SockAddrStorage, Socket, Type};
-use tamada_model::Mono;
-
-use crate::address::VirtualIp;
+use tamada_model::{Announcements, Mono, VirtualIp};
 
 /// A switch port that has just come up may drop the first announcements.
 const LATE_ROUNDS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(5)];
@@ -16,19 +14,6 @@ pub const ETHERNET_AND_IPV4: [u8; 6] = [0, 1, 0x08, 0x00, 6, 4];
 pub const ARP_REQUEST: u8 = 1;
 pub const ARP_REPLY: u8 = 2;
 const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
-
-/// How often an address is announced after it was added. Two more rounds follow, 1 s and 5 s after the last of these.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Announcements {
-    pub count: u32,
-    pub pause: Duration,
-}
-
-impl Default for Announcements {
-    fn default() -> Self {
-        Self { count: 3, pause: Duration::from_millis(250) }
-    }
-}
 
 /// The announcements of one address that are still to be sent.
 #[derive(Clone, Copy, Debug)]

@@ -7,12 +7,13 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddrV6};
 use std::time::Duration;
 
 use socket2::{Domain, Protocol, Socket, Type};
+use tamada_model::VirtualIp;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
 use crate::announce::{ARP_REPLY, ARP_REQUEST, ETHERNET_AND_IPV4, link_address};
 use crate::netlink::look_up;
-use crate::{Capability, VipError, VirtualIp};
+use crate::{Capability, VipError};
 
 const REPLY_TIME: Duration = Duration::from_millis(100);
 const SOLICITATION: u8 = 135;

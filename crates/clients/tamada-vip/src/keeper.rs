@@ -7,12 +7,11 @@ use std::io;
 use std::time::Duration;
 
 use futures_util::{FutureExt, Stream, StreamExt};
-use tamada_model::Mono;
+use tamada_model::{Announcements, Mono, VirtualIp};
 use tamada_os::clock;
 use tokio::sync::watch;
 
-use crate::address::VirtualIp;
-use crate::announce::{Announcements, Announcer, Schedule};
+use crate::announce::{Announcer, Schedule};
 use crate::connections::Connections;
 use crate::error::{Capability, VipError};
 use crate::netlink::{self, Netlink};

@@ -4,7 +4,6 @@
 //! interfaces match, and repairs them when anything else changes them. [`Connections`] ends the client connections
 //! that an address leaves behind when it moves.
 
-mod address;
 mod announce;
 mod conflict;
 mod connections;
@@ -15,8 +14,6 @@ mod plan;
 mod refuse;
 mod segment;
 
-pub use address::{AddressError, VirtualIp};
-pub use announce::Announcements;
 pub use conflict::other_holders;
 pub use connections::{Connection, Connections, Ledger, MAX_CONNECTIONS};
 pub use error::{Capability, VipError};

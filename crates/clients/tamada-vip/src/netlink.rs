@@ -12,8 +12,8 @@ use rtnetlink::packet_route::link::{
 };
 use rtnetlink::{Handle, MulticastGroup};
 use rustix::io::Errno;
+use tamada_model::VirtualIp;
 
-use crate::address::VirtualIp;
 use crate::error::{Capability, VipError};
 use crate::plan::{Assigned, Interface};
 

@@ -3,9 +3,7 @@
 use std::time::Duration;
 
 use ipnet::IpNet;
-use tamada_model::Mono;
-
-use crate::address::VirtualIp;
+use tamada_model::{Mono, VirtualIp};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Desired {

@@ -9,8 +9,7 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgGroup, ArgMatches, Command, value_parser};
 use ipnet::IpNet;
 use tamada_config::help::{self, Help};
-use tamada_model::RepositoryUrl;
-use tamada_vip::{AddressError, VirtualIp};
+use tamada_model::{AddressError, RepositoryUrl, VirtualIp};
 
 use crate::adopt::AdoptOptions;
 use crate::application::{READ_WRITE_PORT, pooler};

@@ -7,9 +7,10 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 
 use tamada_fence::guard::{Address, AddressDeadlines};
+use tamada_model::VirtualIp;
 use tamada_os::locked;
 use tamada_process::runner::Runner;
-use tamada_vip::{Desired, Keeper, Status, VirtualIp};
+use tamada_vip::{Desired, Keeper, Status};
 
 use super::REMOVAL_TIMEOUT;
 

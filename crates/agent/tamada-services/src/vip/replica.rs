@@ -9,10 +9,10 @@ use std::time::Duration;
 use futures_util::future::OptionFuture;
 use tamada_core::HeldLease;
 use tamada_dcs::{Dcs, DcsError, LockResult, Renewal, WriteResult};
-use tamada_model::{DcsConfig, DcsScope, DcsTimeouts, MemberName, Mono};
+use tamada_model::{DcsConfig, DcsScope, DcsTimeouts, MemberName, Mono, VirtualIp};
 use tamada_os::clock;
 use tamada_process::runner::Runner;
-use tamada_vip::{Capability, Desired, VirtualIp};
+use tamada_vip::{Capability, Desired};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 

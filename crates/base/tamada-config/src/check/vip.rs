@@ -4,8 +4,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use serde_json::Value;
-use tamada_model::{Document, PostgresConfig};
-use tamada_vip::{Announcements, VirtualIp};
+use tamada_model::{Announcements, Document, PostgresConfig, VirtualIp};
 
 use super::required::error_at;
 use super::vip_programs::{self, VipPrograms, normalized, programs};

@@ -1,6 +1,6 @@
 //! The parameters of the `vip` section.
 
-use tamada_vip::Announcements;
+use tamada_model::Announcements;
 
 use super::{Kind, Range, Row, local, table};
 

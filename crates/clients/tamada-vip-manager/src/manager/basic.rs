@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use tamada_vip::{Announcements, Desired, Keeper, VipError, VirtualIp};
+use tamada_model::{Announcements, VirtualIp};
+use tamada_vip::{Desired, Keeper, VipError};
 use tokio::sync::watch;
 use tracing::warn;
 

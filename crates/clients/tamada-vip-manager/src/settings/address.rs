@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use tamada_config::rows::ETCD_PORT;
 use tamada_dcs_backends::etcd3::Endpoint;
-use tamada_model::{ConsulConfig, Secret, TlsFiles};
-use tamada_vip::{AddressError, VirtualIp};
+use tamada_model::{AddressError, ConsulConfig, Secret, TlsFiles, VirtualIp};
 
 use super::keys::*;
 use super::source::{Layer, Origin, Setting, is_old_dialect, items};

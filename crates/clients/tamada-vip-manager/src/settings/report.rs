@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use tamada_vip::VirtualIp;
+use tamada_model::VirtualIp;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Report {

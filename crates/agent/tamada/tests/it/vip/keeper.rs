@@ -4,7 +4,8 @@ use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{IpAddr, TcpListener, TcpStream};
 use std::time::Duration;
 
-use tamada_vip::{Connections, Desired, Keeper, Status, VipError, VirtualIp};
+use tamada_model::VirtualIp;
+use tamada_vip::{Connections, Desired, Keeper, Status, VipError};
 
 use super::owners::ip_output;
 use crate::cluster::{LIMIT, wait};

@@ -1,7 +1,8 @@
-//! A virtual IP address with its prefix length and its interface.
+//! A virtual IP address with its prefix length and its interface, and how often it is announced.
 
 use std::fmt;
 use std::net::IpAddr;
+use std::time::Duration;
 
 use ipnet::IpNet;
 
@@ -59,7 +60,7 @@ impl VirtualIp {
         &self.interface
     }
 
-    pub(crate) fn net(&self) -> IpNet {
+    pub fn net(&self) -> IpNet {
         self.net
     }
 }
@@ -85,6 +86,19 @@ fn special_purpose(net: IpNet) -> Option<&'static str> {
     ]
     .into_iter()
     .find_map(|(applies, what)| applies.then_some(what))
+}
+
+/// How often an address is announced after it was added. Two more rounds follow, 1 s and 5 s after the last of these.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Announcements {
+    pub count: u32,
+    pub pause: Duration,
+}
+
+impl Default for Announcements {
+    fn default() -> Self {
+        Self { count: 3, pause: Duration::from_millis(250) }
+    }
 }
 
 #[cfg(test)]
