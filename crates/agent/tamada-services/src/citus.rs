@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_api::server::CitusView;
-use tamada_citus::{Citus, Finding, Inputs, Topic};
+use tamada_citus::{Citus, Inputs, Topic, TopicProblem};
 use tamada_config::CheckedConfig;
 use tamada_dcs::DcsError;
 use tamada_diagnose::ForeignData;
@@ -62,7 +62,7 @@ pub fn problems(citus: Citus) -> ProblemSource {
     })
 }
 
-fn problem(Finding { topic, message, .. }: Finding) -> Problem {
+fn problem(TopicProblem { topic, message, .. }: TopicProblem) -> Problem {
     let (code, hint) = match topic {
         Topic::Pause => (Code::CitusPaused, "the wait ends by itself; tamadactl why shows the other groups"),
         Topic::Database => {

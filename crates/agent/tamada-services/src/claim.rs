@@ -8,7 +8,7 @@ use tamada_config::dynamic::in_force;
 use tamada_dcs::{Change, Dcs, claim, key, update};
 use tamada_diagnose::store::NodeStatuses;
 use tamada_model::document::boolean;
-use tamada_model::{Action, Claim, Cluster, LeavingNode, MemberName, Removal};
+use tamada_model::{Action, Cluster, CommandClaim, LeavingNode, MemberName, Removal};
 use tamada_os::clock::{self, Deadline};
 use tamada_wire::rest::ClusterMode;
 
@@ -69,7 +69,7 @@ impl Watcher {
     async fn watch(&self, Input { report, layers, .. }: &Input) -> Result<Next, String> {
         let (dcs, timeout) = (&*self.dcs, layers.checked.settings.retry_timeout);
         let Some(held) = claim::held(dcs, timeout).await.map_err(text)? else { return Ok(Next::OnNews) };
-        for watch in 1..=Claim::LEADER_WATCHES {
+        for watch in 1..=CommandClaim::LEADER_WATCHES {
             if !claim::stays_silent(dcs, &held, held.ttl, timeout).await.map_err(text)? {
                 return Ok(Next::Within(Duration::ZERO));
             }
@@ -82,7 +82,7 @@ impl Watcher {
             let outcome = match self.complete_removal(&held, node, &report.name, timeout).await? {
                 Verdict::Closed => break,
                 Verdict::AwaitResume => return Ok(Next::OnNews),
-                Verdict::AwaitLeader if watch < Claim::LEADER_WATCHES => continue,
+                Verdict::AwaitLeader if watch < CommandClaim::LEADER_WATCHES => continue,
                 Verdict::AwaitLeader | Verdict::Keep => {
                     "it stays a member without a vote; repeat tamadactl member remove"
                 }
@@ -98,7 +98,7 @@ impl Watcher {
 
     async fn complete_removal(
         &self,
-        held: &Claim,
+        held: &CommandClaim,
         node: &LeavingNode,
         me: &MemberName,
         timeout: Duration,

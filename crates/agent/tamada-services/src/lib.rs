@@ -24,12 +24,12 @@ pub mod router;
 pub mod router_reads;
 pub mod secrets;
 pub mod service;
-pub mod silence;
 pub mod slots;
 pub mod slow_comparison;
 pub mod staleness;
 pub mod upgrade;
 pub mod vip;
+pub mod watched_hosts;
 
 use std::sync::Arc;
 

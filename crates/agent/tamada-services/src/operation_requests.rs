@@ -11,7 +11,7 @@ use tamada_dcs::key::{self, Key};
 use tamada_dcs::{BoxFuture, Change, Dcs, DcsError, UpdateError, WriteResult, claim, update};
 use tamada_diagnose::upgrade::unfinished;
 use tamada_model::{
-    Action, Claim, Claims, Cluster, DcsConfig, MemberName, Ongoing, Operation, PitrRequest, Reply, Settings,
+    Action, Claims, Cluster, CommandClaim, DcsConfig, MemberName, Ongoing, Operation, PitrRequest, Reply, Settings,
     UpgradeRequest,
 };
 use tamada_os::clock::Deadline;
@@ -78,7 +78,7 @@ pub async fn upgrade(store: &dyn Dcs, dcs: &DcsConfig, request: &UpgradeRequest,
 /// A request that begins an operation.
 struct Start {
     action: Action,
-    claim: Claim,
+    claim: CommandClaim,
     dry_run: bool,
 }
 
@@ -88,7 +88,7 @@ impl Start {
     }
 
     /// The operation's own key decides between two such requests, so a repeated one need not wait for a lapse.
-    fn resumes(&self, other: &Claim) -> bool {
+    fn resumes(&self, other: &CommandClaim) -> bool {
         other.command == self.claim.command
     }
 
@@ -98,7 +98,7 @@ impl Start {
         timeout: Duration,
         next: impl Fn(&Cluster) -> Result<Operation, String>,
     ) -> Result<Operation, UpdateError<String>> {
-        let next = |cluster: &Cluster, is_own: &dyn Fn(&Claim) -> bool| match cluster.claim() {
+        let next = |cluster: &Cluster, is_own: &dyn Fn(&CommandClaim) -> bool| match cluster.claim() {
             Some(claim) if !is_own(claim) => Err(cluster.explain(Ongoing::Claimed).to_string()),
             Some(_) | None => next(cluster).map_err(|refusal| refusal + &initiator(cluster).unwrap_or_default()),
         };

@@ -7,7 +7,7 @@ use tamada_config::pooler::{PREPARED, Pooler, TOO_OLD_HINT};
 use tamada_model::{Code, POSTGRES_PORT};
 use tamada_pg_client::hba;
 use tamada_pg_client::pooler::lookup_role;
-use tamada_pgbouncer::{ConsoleError, Finding, Inspection, Kind as Listed, Outcome, PgBouncers};
+use tamada_pgbouncer::{ConsoleError, Inspection, Kind as Listed, Outcome, PgBouncers, TargetProblem};
 use tamada_wire::diagnostics::{PoolerStatus, Problem};
 
 /// What `tamadactl doctor` and `tamadactl pooler` report. The consoles are contacted only when they ask.
@@ -26,52 +26,52 @@ pub async fn diagnose(pgbouncers: &PgBouncers) -> (Vec<Problem>, Vec<PoolerStatu
     (all, poolers)
 }
 
-fn problem(Inspection { name, kind, version, .. }: &Inspection, finding: &Finding) -> Problem {
+fn problem(Inspection { name, kind, version, .. }: &Inspection, finding: &TargetProblem) -> Problem {
     let pooler = match kind {
         Listed::Pooler(pooler) => Some(pooler),
         Listed::Console | Listed::RemovedPooler => None,
     };
     let (code, message, hint) = match finding {
-        Finding::NotResumed(error) => (
+        TargetProblem::NotResumed(error) => (
             Code::PgBouncerPaused,
             format!("may still be paused, because RESUME fails: {error}"),
             "make its console reachable; the members retry until RESUME succeeds".to_owned(),
         ),
-        Finding::Paused => (
+        TargetProblem::Paused => (
             Code::PgBouncerPaused,
             "is paused, but not by Tamada, so its clients wait".to_owned(),
             "if that is not intended, run RESUME on its console".to_owned(),
         ),
-        Finding::Unusable { user, error } => {
+        TargetProblem::Unusable { user, error } => {
             let user = user.as_ref().map_or_else(|| "the default user".to_owned(), |user| format!("the user {user}"));
             let hint = pooler.map_or_else(|| remedy(error).to_owned(), |pooler| pooler_remedy(pooler, error));
             (Code::PgBouncerUnusable, format!("cannot be paused for a switchover by {user}: {error}"), hint)
         }
-        Finding::NoKey => (
+        TargetProblem::NoKey => (
             Code::PgBouncerUnusable,
             "cannot be paused for a switchover, because this member has no secrets.key".to_owned(),
             "run `sudo tamada init migrate` on this member, or copy the secrets section from another, and reload"
                 .to_owned(),
         ),
-        Finding::SessionPools(databases) => (
+        TargetProblem::SessionPools(databases) => (
             Code::PgBouncerSessionMode,
             format!("has pool_mode = session for {}, whose clients a switchover disconnects", databases.join(", ")),
             "use pool_mode = transaction, or list only the other databases in pgbouncer.databases".to_owned(),
         ),
-        Finding::TooOldToPrepare => (
+        TargetProblem::TooOldToPrepare => (
             Code::PgBouncerPreparedStatements,
             format!("is too old for {PREPARED}: it has version {}", version.as_deref().unwrap_or("unknown")),
             TOO_OLD_HINT.to_owned(),
         ),
-        Finding::PreparingIsOff => (
+        TargetProblem::PreparingIsOff => (
             Code::PgBouncerPreparedStatements,
             format!("does not support {PREPARED}: its max_prepared_statements is 0"),
             "set max_prepared_statements = 200 in its pgbouncer.ini, and reload it".to_owned(),
         ),
-        Finding::LookupFailed(error) => {
+        TargetProblem::LookupFailed(error) => {
             (Code::PoolerLookupFailed, format!("cannot look users up: {error}"), lookup_remedy(name, error))
         }
-        Finding::LookupOutdated(error) => (
+        TargetProblem::LookupOutdated(error) => (
             Code::PoolerLookupFailed,
             format!("may have the wrong access to the users, because the leader {error}"),
             "remove that cause; the leader retries every second".to_owned(),
@@ -186,7 +186,7 @@ mod tests {
         ] {
             let name = "pool:6432".to_owned();
             let console = Inspection { name, kind: Listed::Console, version: None, findings: Vec::new() };
-            let found = problem(&console, &Finding::Unusable { user: Some("bob".to_owned()), error });
+            let found = problem(&console, &TargetProblem::Unusable { user: Some("bob".to_owned()), error });
             assert!(found.message.contains("the user bob") && found.hint.contains(remedy), "{found:?}");
         }
     }

@@ -18,7 +18,7 @@ use rules::KnownRoster;
 /// A write wakes every agent, so two agents that disagree would otherwise write without a pause.
 const WRITE_INTERVAL: Duration = Duration::from_secs(1);
 
-struct Keeper {
+struct RosterKeeper {
     dcs: Arc<dyn Dcs>,
     known: KnownRoster,
     /// The read of the DCS that the last round used.
@@ -28,10 +28,10 @@ struct Keeper {
 
 pub fn start(context: &Context) {
     let (known, write_problem) = Default::default();
-    context.spawn(Keeper { dcs: context.dcs.clone(), known, read_at: None, write_problem });
+    context.spawn(RosterKeeper { dcs: context.dcs.clone(), known, read_at: None, write_problem });
 }
 
-impl Service for Keeper {
+impl Service for RosterKeeper {
     const NAME: &'static str = "roster";
 
     /// A failed write is repeated after the next read.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tamada_api::server::TOPOLOGY_TIMEOUT;
 use tamada_dcs::Dcs;
 use tamada_model::{Cluster, DcsScope, MemberName, Report};
-use tamada_net::silence::{Host, HostWatch, Liveness};
+use tamada_net::liveness::{Host, HostWatch, Liveness};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::Context;

@@ -48,7 +48,7 @@ enum Pending {
     MemberBehind(MemberName),
 }
 
-struct Keeper {
+struct SecretsKeeper {
     dcs: Arc<dyn Dcs>,
     postgres: Postgres,
     client: Client,
@@ -59,11 +59,11 @@ struct Keeper {
 pub fn start(context: &Context) -> watch::Receiver<SecretsStatus> {
     let (status, published) = watch::channel(key_status(&context.layers().checked.secrets_keys));
     let Context { dcs, postgres, client, .. } = context.clone();
-    context.spawn(Keeper { dcs, postgres, client, view: None, status });
+    context.spawn(SecretsKeeper { dcs, postgres, client, view: None, status });
     published
 }
 
-impl Service for Keeper {
+impl Service for SecretsKeeper {
     const NAME: &'static str = "secrets";
     const WAKES_ON_RELOAD: bool = true;
 
@@ -96,7 +96,7 @@ impl Service for Keeper {
     }
 }
 
-impl Keeper {
+impl SecretsKeeper {
     async fn converge(&self, view: &View) -> Vec<Pending> {
         let saved = save_copy(view).await;
         let mut pending = self.update_postgres(view).await;

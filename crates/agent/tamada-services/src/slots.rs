@@ -36,7 +36,7 @@ impl Kind {
     }
 }
 
-struct Keeper {
+struct SlotKeeper {
     kind: Kind,
     context: Context,
     plans: watch::Receiver<Option<Arc<SlotPlan>>>,
@@ -47,13 +47,13 @@ struct Keeper {
 pub fn start(context: &Context, events: &mpsc::Sender<Event>) -> watch::Sender<Option<Arc<SlotPlan>>> {
     let plans = watch::Sender::new(None);
     for kind in [Kind::Logical, Kind::Physical] {
-        let keeper = Keeper { kind, context: context.clone(), plans: plans.subscribe(), events: events.clone() };
+        let keeper = SlotKeeper { kind, context: context.clone(), plans: plans.subscribe(), events: events.clone() };
         context.runner.spawn(kind.name(), keeper, |keeper| Box::pin(keeper.run()));
     }
     plans
 }
 
-impl Keeper {
+impl SlotKeeper {
     /// After a panic it waits for the next plan, because an old one may drop a slot that is wanted by then.
     async fn run(&mut self) {
         let Context { postgres, runner, .. } = &self.context;

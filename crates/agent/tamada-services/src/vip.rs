@@ -34,7 +34,7 @@ use tamada_fence::capabilities;
 use tamada_fence::guard::AddressDeadlines;
 use tamada_model::{DcsConfig, DcsScope, VirtualIp};
 use tamada_os::clock;
-use tamada_vip::{Capability, Desired, Keeper, VipError};
+use tamada_vip::{AddressKeeper, Capability, Desired, VipError};
 use tamada_wire::rest::StatusView;
 use tokio::sync::{mpsc, watch};
 
@@ -128,7 +128,7 @@ impl Vips {
     }
 
     /// A failure is logged, and the next reload tries again.
-    fn track_clients(&mut self, keeper: &Keeper, config: &VipConfig) {
+    fn track_clients(&mut self, keeper: &AddressKeeper, config: &VipConfig) {
         if self.clients.is_none() {
             self.clients = Clients::start(keeper.clone(), self.context.client.clone())
                 .inspect_err(|error| tracing::error!("could not start listing the clients of virtual IPs: {error}"))
@@ -156,7 +156,7 @@ impl Vips {
         if let Some(missing) = Capability::missing().first() {
             tracing::error!("virtual IPs cannot be managed: {}", VipError::MissingCapability(*missing));
         }
-        match Keeper::start() {
+        match AddressKeeper::start() {
             Ok(keeper) => {
                 self.addresses.send_replace(Some(Addresses::start(&self.context.runner, keeper, self.guard.clone())));
             }
@@ -288,7 +288,7 @@ pub async fn remove_left_over(config: &VipConfig) {
         }
     }
     if !left.is_empty()
-        && let Ok(keeper) = Keeper::start()
+        && let Ok(keeper) = AddressKeeper::start()
     {
         keeper.set(left);
         // The keeper logs the result, and the caller tries again.

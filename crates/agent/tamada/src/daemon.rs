@@ -32,8 +32,8 @@ use tamada_services::events::Events;
 use tamada_services::metrics::AgentMetrics;
 use tamada_services::router::MemberRouter;
 use tamada_services::router_reads::RouterReads;
-use tamada_services::silence::WatchedHosts;
 use tamada_services::vip::{self, Vips};
+use tamada_services::watched_hosts::WatchedHosts;
 use tamada_services::{
     Context, backups, citus, claim, manifest_source, pgbouncer, probe, roster, secrets, slots, staleness, upgrade,
 };

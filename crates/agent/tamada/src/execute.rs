@@ -24,9 +24,9 @@ use tamada_postgres::{Callback, CancelToken, JobHandle, JobProgress, Postgres};
 use tamada_process::systemd;
 use tamada_services::metrics::{AgentMetrics, DcsOperation};
 use tamada_services::planned_stop::{self, Pauses, PlannedStop};
-use tamada_services::silence::WatchedHosts;
 use tamada_services::slow_comparison::SlowComparisons;
 use tamada_services::vip::Vips;
+use tamada_services::watched_hosts::WatchedHosts;
 use tamada_wire::keys::failsafe_document;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 

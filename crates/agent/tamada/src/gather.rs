@@ -19,8 +19,8 @@ use tamada_postgres::{Postgres, ProbeOptions};
 use tamada_services::Context;
 use tamada_services::metrics::{AgentMetrics, DcsOperation};
 use tamada_services::probe::PROBE_TIMEOUT;
-use tamada_services::silence::{self, SilentMembers};
 use tamada_services::slow_comparison::Checks;
+use tamada_services::watched_hosts::{self, SilentMembers};
 use tokio::sync::{mpsc, watch};
 
 use crate::detach::await_or_detach;
@@ -185,12 +185,15 @@ async fn divergence(
     let is_silent = |silent: &BTreeSet<_>| matches!(upstream, Upstream::Member(to) if silent.contains(&to.name));
     let was_silent = is_silent(&silent.borrow());
     let found = match target {
-        CompareWith::CascadeUpstream => silence::unless(silent, is_silent, compare(CASCADE_UPSTREAM_TIMEOUT)).await,
+        CompareWith::CascadeUpstream => {
+            watched_hosts::unless(silent, is_silent, compare(CASCADE_UPSTREAM_TIMEOUT)).await
+        }
         CompareWith::Leader if was_silent => {
             Some(checks.compare(target, upstream, SILENT_LEADER_TIMEOUT, compare).await)
         }
         CompareWith::Leader | CompareWith::Source => {
-            silence::unless(silent, is_silent, checks.compare(target, upstream, DIVERGENCE_TIMEOUT, compare)).await
+            watched_hosts::unless(silent, is_silent, checks.compare(target, upstream, DIVERGENCE_TIMEOUT, compare))
+                .await
         }
     };
     found.unwrap_or_else(|| Divergence::ReadError(ReadError::Leader("its host is silent".into())))
@@ -215,7 +218,7 @@ async fn query_peers(
     let mut awaited: BTreeSet<_> = answers.keys().cloned().collect();
     for round in &mut rounds {
         while let Some(Some((name, answer))) =
-            silence::unless(silent, |silent| awaited.is_subset(silent), round.next()).await
+            watched_hosts::unless(silent, |silent| awaited.is_subset(silent), round.next()).await
         {
             awaited.remove(&name);
             answers.insert(name, answer);

@@ -6,8 +6,8 @@ mod detail;
 pub mod dns;
 pub mod error_chain;
 pub mod http;
+pub mod liveness;
 pub mod resolver;
-pub mod silence;
 pub mod tls;
 
 use tokio::io::{AsyncRead, AsyncWrite};

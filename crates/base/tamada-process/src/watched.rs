@@ -14,11 +14,11 @@ use crate::table;
 #[derive(Debug)]
 pub struct ProcessHandle {
     pub pid: i32,
-    watch: Watch,
+    watch: ExitWatch,
 }
 
 #[derive(Debug)]
-enum Watch {
+enum ExitWatch {
     Fd(AsyncFd<OwnedFd>),
     /// Polls `/proc` on a kernel without pidfds (before 5.3). The value is the process's start time.
     Ticks(u64),
@@ -36,9 +36,9 @@ impl ProcessHandle {
         let watch = match pidfd_open(Pid::from_raw(pid)?, PidfdFlags::empty()) {
             // SAFETY: an owned descriptor stays open and the same as long as its owner lives.
             Ok(fd) => unsafe { AsyncFd::register_with_interest(fd, Interest::READABLE) }
-                .map_or(Watch::Ticks(stat.start_ticks), Watch::Fd),
+                .map_or(ExitWatch::Ticks(stat.start_ticks), ExitWatch::Fd),
             Err(rustix::io::Errno::SRCH) => return None,
-            Err(_) => Watch::Ticks(stat.start_ticks),
+            Err(_) => ExitWatch::Ticks(stat.start_ticks),
         };
         let watched = Self { pid, watch };
         // The pid may have been reused between reading `/proc` and opening the pidfd.
@@ -48,21 +48,23 @@ impl ProcessHandle {
 
     pub fn is_alive(&self) -> bool {
         match &self.watch {
-            Watch::Fd(fd) => {
+            ExitWatch::Fd(fd) => {
                 let mut fds = [PollFd::from_borrowed_fd(fd.get_ref().as_fd(), PollFlags::IN)];
                 !poll(&mut fds, Some(&Timespec { tv_sec: 0, tv_nsec: 0 })).is_ok_and(|ready| ready > 0)
             }
-            Watch::Ticks(ticks) => table::stat(self.pid).is_some_and(|stat| !stat.zombie && stat.start_ticks == *ticks),
+            ExitWatch::Ticks(ticks) => {
+                table::stat(self.pid).is_some_and(|stat| !stat.zombie && stat.start_ticks == *ticks)
+            }
         }
     }
 
     pub async fn exited(&self) {
         match &self.watch {
-            Watch::Fd(fd) => {
+            ExitWatch::Fd(fd) => {
                 // A pidfd becomes readable once and stays so; an error here could only mean a closed descriptor.
                 let _ = fd.readable().await;
             }
-            Watch::Ticks(_) => {
+            ExitWatch::Ticks(_) => {
                 while self.is_alive() {
                     tokio::time::sleep(POLL_INTERVAL).await;
                 }
@@ -73,9 +75,9 @@ impl ProcessHandle {
     /// Sends a signal. A process that has already exited counts as success.
     pub fn signal(&self, signal: Signal) -> std::io::Result<()> {
         let sent = match &self.watch {
-            Watch::Fd(fd) => pidfd_send_signal(fd.get_ref(), signal),
-            Watch::Ticks(_) if !self.is_alive() => Ok(()),
-            Watch::Ticks(_) => match Pid::from_raw(self.pid) {
+            ExitWatch::Fd(fd) => pidfd_send_signal(fd.get_ref(), signal),
+            ExitWatch::Ticks(_) if !self.is_alive() => Ok(()),
+            ExitWatch::Ticks(_) => match Pid::from_raw(self.pid) {
                 Some(pid) => rustix::process::kill_process(pid, signal),
                 None => Ok(()),
             },

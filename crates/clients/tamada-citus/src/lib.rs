@@ -22,7 +22,7 @@ use event::{Event, Ignored, Received};
 use formation::Formation;
 use member::LocalMember;
 pub use member::{Inputs, scope_of};
-pub use status::{Finding, Topic};
+pub use status::{Topic, TopicProblem};
 pub use worker::Pause;
 use worker::Worker;
 
@@ -95,7 +95,7 @@ impl Citus {
     }
 
     /// What this member waits for, or fails to do.
-    pub fn findings(&self) -> Vec<Finding> {
+    pub fn findings(&self) -> Vec<TopicProblem> {
         self.member.status.findings()
     }
 

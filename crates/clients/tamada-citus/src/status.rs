@@ -21,7 +21,7 @@ pub enum Topic {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Finding {
+pub struct TopicProblem {
     pub topic: Topic,
     pub message: String,
     /// Since when the topic has had any finding.
@@ -29,10 +29,10 @@ pub struct Finding {
 }
 
 #[derive(Default)]
-pub struct Status(Mutex<BTreeMap<Topic, Finding>>);
+pub struct Status(Mutex<BTreeMap<Topic, TopicProblem>>);
 
 impl Status {
-    pub fn findings(&self) -> Vec<Finding> {
+    pub fn findings(&self) -> Vec<TopicProblem> {
         locked(&self.0).values().cloned().collect()
     }
 
@@ -62,7 +62,7 @@ impl Status {
     fn record(&self, topic: Topic, message: &str) -> bool {
         let mut findings = locked(&self.0);
         let since = findings.get(&topic).map_or_else(tamada_os::clock::mono, |earlier| earlier.since);
-        let earlier = findings.insert(topic, Finding { topic, message: message.to_owned(), since });
+        let earlier = findings.insert(topic, TopicProblem { topic, message: message.to_owned(), since });
         earlier.is_none_or(|earlier| earlier.message != message)
     }
 }

@@ -34,7 +34,7 @@ use tokio::sync::watch;
 
 pub use console::ConsoleError;
 pub use pause::Pause;
-pub use status::{Finding, Inspection, Kind, Outcome, Statistics, TargetStatus};
+pub use status::{Inspection, Kind, Outcome, Statistics, TargetProblem, TargetStatus};
 pub use target::{InvalidConsole, check};
 
 use pause::OwnPause;

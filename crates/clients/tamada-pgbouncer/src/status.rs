@@ -55,7 +55,7 @@ pub struct Inspection {
     pub kind: Kind,
     /// `None` if it could not be paused now.
     pub version: Option<String>,
-    pub findings: Vec<Finding>,
+    pub findings: Vec<TargetProblem>,
 }
 
 impl Inspection {
@@ -74,7 +74,7 @@ pub enum Kind {
 
 /// What is wrong with a target.
 #[derive(PartialEq, Debug)]
-pub enum Finding {
+pub enum TargetProblem {
     NotResumed(ConsoleError),
     /// It is paused, but not by Tamada.
     Paused,
@@ -122,7 +122,7 @@ impl PgBouncers {
         let removed = lookups.with_role.into_iter().filter(|name| poolers.iter().all(|pooler| pooler.name != *name));
         registered.extend(removed.map(|name| Inspection::new(name, Kind::RemovedPooler)));
         for inspection in &mut registered {
-            inspection.findings.extend(lookups.error.clone().map(Finding::LookupOutdated));
+            inspection.findings.extend(lookups.error.clone().map(TargetProblem::LookupOutdated));
         }
         inspections.append(&mut registered);
         inspections
@@ -131,13 +131,13 @@ impl PgBouncers {
     async fn inspect_pooler(&self, pooler: &Pooler, checked: &CheckedConfig) -> Inspection {
         let kind = Kind::Pooler(pooler.clone());
         let Some(target) = target::of_pooler(pooler, checked) else {
-            return Inspection { findings: vec![Finding::NoKey], ..Inspection::new(pooler.name.clone(), kind) };
+            return Inspection { findings: vec![TargetProblem::NoKey], ..Inspection::new(pooler.name.clone(), kind) };
         };
         let (mut inspection, looked_up) =
             tokio::join!(self.inspect_console(target, kind), lookup::try_through(pooler, checked));
         // The lookup also fails while the pooler is paused or unreachable, which has its own finding.
         if inspection.version.is_some() {
-            inspection.findings.extend(looked_up.err().map(Finding::LookupFailed));
+            inspection.findings.extend(looked_up.err().map(TargetProblem::LookupFailed));
         }
         inspection
     }
@@ -146,7 +146,7 @@ impl PgBouncers {
         let (is_pooler, mut inspection) = (matches!(kind, Kind::Pooler(_)), Inspection::new(target.name.clone(), kind));
         let resume_error = self.0.status().resume_errors.get(&target.name).cloned();
         if let Some(error) = resume_error {
-            return Inspection { findings: vec![Finding::NotResumed(error)], ..inspection };
+            return Inspection { findings: vec![TargetProblem::NotResumed(error)], ..inspection };
         }
         let facts = console::attempt(async {
             let mut console = Console::connect(&target).await?;
@@ -158,14 +158,14 @@ impl PgBouncers {
                 let is_too_old = is_pooler && parsed.is_some_and(|version| version < Version::WITH_PREPARED);
                 inspection.version = version;
                 match max_prepared_statements.as_deref() {
-                    _ if !session_pools.is_empty() => Some(Finding::SessionPools(session_pools)),
-                    None => Some(Finding::TooOldToPrepare),
-                    Some("0") if is_too_old => Some(Finding::TooOldToPrepare),
-                    Some("0") => Some(Finding::PreparingIsOff),
+                    _ if !session_pools.is_empty() => Some(TargetProblem::SessionPools(session_pools)),
+                    None => Some(TargetProblem::TooOldToPrepare),
+                    Some("0") if is_too_old => Some(TargetProblem::TooOldToPrepare),
+                    Some("0") => Some(TargetProblem::PreparingIsOff),
                     Some(_) => None,
                 }
             }
-            Err(ConsoleError::AlreadyPaused) => (!self.is_recorded(&target)).then_some(Finding::Paused),
+            Err(ConsoleError::AlreadyPaused) => (!self.is_recorded(&target)).then_some(TargetProblem::Paused),
             Err(
                 error @ (ConsoleError::Unreachable(_)
                 | ConsoleError::Refused(_)
@@ -173,7 +173,7 @@ impl PgBouncers {
                 | ConsoleError::SeveralProcesses),
             ) => {
                 let user = target::conninfo(&target.console).ok().and_then(|info| info.get("user").map(str::to_owned));
-                Some(Finding::Unusable { user, error })
+                Some(TargetProblem::Unusable { user, error })
             }
         };
         Inspection { findings: finding.into_iter().collect(), ..inspection }

@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use tamada_api::client::Client;
 use tamada_model::{Member, MemberName, Mono, WatchedHost};
-use tamada_net::silence::{Host, HostWatch, Liveness};
+use tamada_net::liveness::{Host, HostWatch, Liveness};
 use tamada_os::clock::mono;
 use tamada_wire::rest::TopologyDocument;
 use tokio::sync::mpsc;
@@ -37,7 +37,7 @@ use self::reason::Reason;
 use self::source::Reading;
 pub use self::source::Source;
 use self::topology::{Check, Health, Lock, Topology};
-use self::watch::{Answer, Watch};
+use self::watch::{Answer, ClusterWatch};
 use crate::proxy::{Backend, Routes};
 use crate::settings::{ClusterAccess, Policy, Settings};
 
@@ -53,7 +53,7 @@ pub struct Follower {
     read_failure: Option<Discriminant<Reading>>,
     read: Schedule,
     checks: BTreeMap<MemberName, Schedule>,
-    watches: BTreeMap<MemberName, Watch>,
+    watches: BTreeMap<MemberName, ClusterWatch>,
     tasks: JoinSet<Done>,
     log: log::RouteLog,
     /// With `fast_failover`. The watch of the DCS may go silent with this host.

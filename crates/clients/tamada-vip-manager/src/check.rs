@@ -12,7 +12,7 @@ use crate::{own_address, print};
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What one check found: a fact, or a problem that keeps the address from following the leader.
-type Finding = Result<String, String>;
+type CheckResult = Result<String, String>;
 
 /// Prints the findings, and returns whether there is no problem.
 pub async fn run(settings: &Settings) -> bool {
@@ -37,7 +37,7 @@ pub async fn run(settings: &Settings) -> bool {
     is_sound
 }
 
-async fn interface(basic: &BasicSettings) -> Finding {
+async fn interface(basic: &BasicSettings) -> CheckResult {
     let (address, name) = (&basic.address, basic.address.interface());
     let state = async {
         match tamada_vip::has_carrier(name).await? {
@@ -57,7 +57,7 @@ async fn route(robot: &Robot<'_>) -> Result<String, HetznerError> {
     Ok(format!("Hetzner routes the address to {active}; this server is {own}"))
 }
 
-async fn trigger(vip: &Vip) -> Vec<Finding> {
+async fn trigger(vip: &Vip) -> Vec<CheckResult> {
     let (key, expected) = (&vip.trigger.key, &vip.trigger.value);
     let trigger = Trigger::new(&vip.trigger);
     let found = match (trigger.read(TIMEOUT).await, &trigger) {

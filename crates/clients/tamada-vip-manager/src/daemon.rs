@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_process::systemd;
-use tamada_vip::{Keeper, VipError};
+use tamada_vip::{AddressKeeper, VipError};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -63,7 +63,7 @@ enum OnExit {
 /// One address. The keeper outlives the task, so that the address is removed also after a panic.
 struct Managed {
     vip: Arc<Vip>,
-    keeper: Option<Keeper>,
+    keeper: Option<AddressKeeper>,
     task: JoinHandle<()>,
 }
 
@@ -148,7 +148,7 @@ impl Daemon {
                 }
                 None => {
                     let keeper = match vip.manager {
-                        ManagerSettings::Basic(_) => Some(Keeper::start().map_err(DaemonError::Netlink)?),
+                        ManagerSettings::Basic(_) => Some(AddressKeeper::start().map_err(DaemonError::Netlink)?),
                         ManagerSettings::Hetzner(_) => None,
                     };
                     self.addresses.push(Managed::start(vip, keeper));
@@ -160,7 +160,7 @@ impl Daemon {
 }
 
 impl Managed {
-    fn start(vip: Vip, keeper: Option<Keeper>) -> Self {
+    fn start(vip: Vip, keeper: Option<AddressKeeper>) -> Self {
         let vip = Arc::new(vip);
         Self { task: tokio::spawn(manage(vip.clone(), keeper.clone())), vip, keeper }
     }
@@ -174,7 +174,7 @@ impl Managed {
     }
 }
 
-async fn manage(vip: Arc<Vip>, keeper: Option<Keeper>) {
+async fn manage(vip: Arc<Vip>, keeper: Option<AddressKeeper>) {
     let (verdict, verdicts) = watch::channel(Default::default());
     let manager = async {
         match (&vip.manager, &keeper) {

@@ -3,7 +3,7 @@
 
 use futures_util::future::join_all;
 use tamada_model::VirtualIp;
-use tamada_vip::{Capability, Keeper, VipError};
+use tamada_vip::{AddressKeeper, Capability, VipError};
 
 use crate::manager::{basic, hetzner};
 use crate::own_address;
@@ -79,7 +79,7 @@ pub async fn release_leftovers(report: &Report) {
 }
 
 async fn release(address: &VirtualIp) -> Result<(), VipError> {
-    let keeper = Keeper::start().map_err(|error| VipError::System(error.to_string()))?;
+    let keeper = AddressKeeper::start().map_err(|error| VipError::System(error.to_string()))?;
     basic::release(&keeper, address).await
 }
 

@@ -52,13 +52,13 @@ struct Request {
 
 /// A handle to the keeper's thread. The thread ends with the last handle, and leaves the addresses as they are.
 #[derive(Clone)]
-pub struct Keeper {
+pub struct AddressKeeper {
     request: watch::Sender<Request>,
     attempted: watch::Receiver<u64>,
     status: watch::Receiver<Vec<Status>>,
 }
 
-impl Keeper {
+impl AddressKeeper {
     pub fn start() -> io::Result<Self> {
         let (request, requests) = watch::channel(Request::default());
         let (attempted_sender, attempted) = watch::channel(0);

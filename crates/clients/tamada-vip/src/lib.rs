@@ -1,6 +1,6 @@
 //! Adds, removes and announces virtual IP addresses.
 //!
-//! The caller decides which addresses this host should have, and passes that to a [`Keeper`]. The keeper makes the
+//! The caller decides which addresses this host should have, and passes that to an [`AddressKeeper`]. The keeper makes the
 //! interfaces match, and repairs them when anything else changes them. [`Connections`] ends the client connections
 //! that an address leaves behind when it moves.
 
@@ -17,7 +17,7 @@ mod segment;
 pub use conflict::other_holders;
 pub use connections::{Connection, Connections, Ledger, MAX_CONNECTIONS};
 pub use error::{Capability, VipError};
-pub use keeper::{Keeper, Status};
+pub use keeper::{AddressKeeper, Status};
 pub use netlink::{has_carrier, is_present};
 pub use plan::Desired;
 

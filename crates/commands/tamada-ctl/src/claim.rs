@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_dcs::{Dcs, DcsError, UpdateError, claim};
-use tamada_model::{Action, Blocker, Claim, Cluster, LeavingNode, Ongoing, Operation};
+use tamada_model::{Action, Blocker, Cluster, CommandClaim, LeavingNode, Ongoing, Operation};
 use tokio::task::AbortHandle;
 
 use crate::clock;
@@ -18,7 +18,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub struct Held {
     dcs: Arc<dyn Dcs>,
-    claim: Claim,
+    claim: CommandClaim,
     action: Action,
     renewals: AbortHandle,
     /// If the command ends now, the agents need the claim to complete its work.
@@ -46,7 +46,7 @@ impl Held {
     }
 
     /// Takes the claim, also from a `dead` holder, and outlasts an election in the DCS.
-    async fn write(&self, dead: Option<&Claim>) -> Result<(), UpdateError<Blocker>> {
+    async fn write(&self, dead: Option<&CommandClaim>) -> Result<(), UpdateError<Blocker>> {
         let take =
             || claim::take(&*self.dcs, &self.claim, self.action, move |held| Some(held) == dead, REQUEST_TIMEOUT);
         let attempt = async || match take().await {
@@ -59,7 +59,7 @@ impl Held {
 }
 
 /// False if the claim has lapsed. The table is asked again, because a rollback and older agents begin without the claim.
-fn still_holds(cluster: &Cluster, own: &Claim, action: Action) -> Result<bool, Failure> {
+fn still_holds(cluster: &Cluster, own: &CommandClaim, action: Action) -> Result<bool, Failure> {
     match (cluster.claim(), cluster.operation_blocker(action)) {
         (Some(held), _) if held.id != own.id => Err(lost(cluster.explain(Ongoing::Claimed))),
         (_, Some(Blocker { cause, remedy, .. })) => {
@@ -164,7 +164,7 @@ pub async fn release(ctx: &mut Context) {
 }
 
 /// The agents complete no removal during a pause, so no silence shows then that they have had their turn.
-fn silence_to_replace(named: &NamedCluster, held: &Claim, command: &str) -> Result<Option<Duration>, Failure> {
+fn silence_to_replace(named: &NamedCluster, held: &CommandClaim, command: &str) -> Result<Option<Duration>, Failure> {
     if held.leaving.is_some() && named.mode().pause {
         let remedy = "resume the cluster, so that the removal can be completed".to_owned();
         return Err(Failure::blocked(Blocker { remedy, ..named.cluster.explain(Ongoing::Claimed) }));
@@ -173,7 +173,7 @@ fn silence_to_replace(named: &NamedCluster, held: &Claim, command: &str) -> Resu
 }
 
 /// The claim of a command that has died, after the silence that shows it.
-async fn dead_claim(ctx: &mut Context, named: &NamedCluster, command: &str) -> Result<Option<Claim>, Failure> {
+async fn dead_claim(ctx: &mut Context, named: &NamedCluster, command: &str) -> Result<Option<CommandClaim>, Failure> {
     let Some(held) = named.cluster.claim() else { return Ok(None) };
     let Some(silence) = silence_to_replace(named, held, command)? else { return Ok(None) };
     let (other, by, seconds) = (&held.command, &held.by, silence.as_secs());
@@ -188,9 +188,9 @@ async fn dead_claim(ctx: &mut Context, named: &NamedCluster, command: &str) -> R
     Ok(is_dead.then(|| held.clone()))
 }
 
-async fn keep_renewing(dcs: Arc<dyn Dcs>, own: Claim) {
+async fn keep_renewing(dcs: Arc<dyn Dcs>, own: CommandClaim) {
     loop {
-        follower::delay(Claim::RENEWAL_INTERVAL).await;
+        follower::delay(CommandClaim::RENEWAL_INTERVAL).await;
         // The command itself reports an outage of the DCS.
         let _ = claim::renew(&*dcs, &own, REQUEST_TIMEOUT).await;
     }
@@ -213,7 +213,7 @@ mod tests {
     #[test]
     fn an_unfinished_removal_keeps_its_claim_throughout_a_pause() {
         let leaving = Some(LeavingNode { member: "c".into(), address: "c:2380".into(), id: 3 });
-        let held = Claim { leaving, renewed_at: Default::default(), ..claim::new("member remove c", "alice") };
+        let held = CommandClaim { leaving, renewed_at: Default::default(), ..claim::new("member remove c", "alice") };
         let silence = |pause: bool| {
             let cluster = fixture::cluster(&[("config", json!({"pause": pause}))]);
             let named = NamedCluster { scope: "main".into(), group: None, cluster };

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use tamada_model::{Duplicate, Member};
 
-pub use claimant::{Attempt, Claim, Claimant, Namesake, Next};
+pub use claimant::{Attempt, Claimant, NameClaim, Namesake, Next};
 pub use newcomer::{Expiry, ServerRole};
 pub use ownership::{KeyWrite, LockStep, LockWrite, Ownership, Sighting, Verdict};
 

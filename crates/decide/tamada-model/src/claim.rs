@@ -9,14 +9,14 @@ use crate::{Cluster, MemberName, Operation, Wall};
 /// was taken and released since a read.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Claims {
-    pub held: Option<Claim>,
+    pub held: Option<CommandClaim>,
     /// A recovery and an upgrade hold the claim only until their own key is written, which does not say who began them.
     pub pitr: Option<Initiator>,
     pub upgrade: Option<Initiator>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Claim {
+pub struct CommandClaim {
     /// Random, for one run of a command.
     pub id: String,
     /// The words after `tamadactl`. Another run of the same command may resume the claim.
@@ -55,12 +55,12 @@ impl Claims {
         *initiator = Some(Initiator { id, by: by.to_owned() });
     }
 
-    pub fn release(&mut self, claim: &Claim) {
+    pub fn release(&mut self, claim: &CommandClaim) {
         self.held.take_if(|held| held.id == claim.id);
     }
 }
 
-impl Claim {
+impl CommandClaim {
     pub const TTL: Duration = Duration::from_secs(30);
     pub const RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
     /// For how many times its `ttl` an unfinished removal waits for the leader, which may have to be elected first.
@@ -79,7 +79,7 @@ impl Claim {
 }
 
 impl Cluster {
-    pub fn claim(&self) -> Option<&Claim> {
+    pub fn claim(&self) -> Option<&CommandClaim> {
         self.claims.as_ref()?.value.held.as_ref()
     }
 
@@ -103,7 +103,8 @@ mod tests {
     fn another_command_leaves_an_unfinished_removal_to_the_agents() {
         let silence = |leaving, command| {
             let (id, by, renewed_at) = (String::new(), String::new(), Wall::from_micros(0));
-            let claim = Claim { id, command: "member remove c".into(), by, renewed_at, ttl: Claim::TTL, leaving };
+            let claim =
+                CommandClaim { id, command: "member remove c".into(), by, renewed_at, ttl: CommandClaim::TTL, leaving };
             claim.silence_to_replace(command, Wall::from_micros(31_000_000)).map(|silence| silence.as_secs())
         };
         let node = || Some(LeavingNode { member: "c".into(), address: "c:2380".into(), id: 3 });

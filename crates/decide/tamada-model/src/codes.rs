@@ -3,7 +3,7 @@
 //! A row has one or both of these parts, from which the manual's tables are generated:
 //!
 //! * `why(severity, the manual's table, meaning, what to do)`
-//! * `doctor(how it is watched, status, when it is found)`. A rule in `tamada-diagnose` finds it. Its event, its metric
+//! * `doctor(escalation, status, when it is found)`. A rule in `tamada-diagnose` finds it. Its event, its metric
 //!   and its alert need no further code.
 
 #[cfg(test)]
@@ -15,7 +15,7 @@ use crate::{EventKind, Severity};
 
 /// How a finding of `doctor` becomes an event.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Watch {
+pub enum Escalation {
     /// It is never more than a note.
     Note,
     /// At first sight, because it never passes by itself, or cannot wait.
@@ -33,7 +33,7 @@ pub enum Watch {
 macro_rules! codes {
     ($($variant:ident $text:literal
         $(why($severity:ident, $table:ident, $($explanation:literal),+))?
-        $(doctor($watch:expr, $status:literal, $found:literal))?,
+        $(doctor($escalation:expr, $status:literal, $found:literal))?,
     )*) => {
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
         pub enum Code {
@@ -59,10 +59,10 @@ macro_rules! codes {
             }
 
             /// `None` if `doctor` does not have this code.
-            pub fn watch(self) -> Option<Watch> {
-                use Watch::*;
+            pub fn escalation(self) -> Option<Escalation> {
+                use Escalation::*;
                 match self {
-                    $(Code::$variant => [$(Some($watch),)? None][0],)*
+                    $(Code::$variant => [$(Some($escalation),)? None][0],)*
                 }
             }
         }
@@ -85,7 +85,7 @@ impl Code {
 
     /// The codes of `doctor`.
     pub fn findings() -> impl Iterator<Item = Self> {
-        Self::ALL.iter().copied().filter(|code| code.watch().is_some())
+        Self::ALL.iter().copied().filter(|code| code.escalation().is_some())
     }
 }
 

@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use crate::{Code, Watch};
+use crate::{Code, Escalation};
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum EventSeverity {
@@ -41,7 +41,7 @@ macro_rules! kinds {
         impl EventKind {
             /// `None` for a kind of a later release.
             pub fn parse(text: &str) -> Option<Self> {
-                let finding = |text| Code::parse(text).filter(|code| code.watch().is_some());
+                let finding = |text| Code::parse(text).filter(|code| code.escalation().is_some());
                 match text {
                     $($text => Some(Self::$variant),)*
                     _ => finding(text).map(Self::Finding).or_else(|| finding(text.strip_suffix(ENDED)?).map(Self::FindingEnded)),
@@ -87,10 +87,10 @@ impl EventKind {
     #[must_use]
     pub fn canonical(self) -> Self {
         let Self::Finding(code) = self else { return self };
-        match code.watch() {
-            Some(Watch::Event(kind)) => kind,
-            Some(Watch::Unnamed) => Self::Finding(Code::RestrictedFinding),
-            Some(Watch::Note | Watch::AtOnce | Watch::Lasting | Watch::Settled) | None => self,
+        match code.escalation() {
+            Some(Escalation::Event(kind)) => kind,
+            Some(Escalation::Unnamed) => Self::Finding(Code::RestrictedFinding),
+            Some(Escalation::Note | Escalation::AtOnce | Escalation::Lasting | Escalation::Settled) | None => self,
         }
     }
 }

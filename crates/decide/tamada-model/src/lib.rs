@@ -55,7 +55,7 @@ pub use backup::*;
 pub use candidate::*;
 pub use claim::*;
 pub use cluster::*;
-pub use codes::{Code, Watch};
+pub use codes::{Code, Escalation};
 pub use data_state::DataState;
 pub use dcs_settings::*;
 pub use diagnosis::*;

@@ -121,7 +121,7 @@ pub struct TaskState {
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "or_absent")]
     pub request: Option<Request>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub running: Option<Claim>,
+    pub running: Option<TaskClaim>,
     /// For a request that a greater backup has satisfied, this is the outcome of that one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last: Option<Outcome>,
@@ -197,7 +197,7 @@ pub enum Reason {
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub struct Claim {
+pub struct TaskClaim {
     pub member: String,
     /// The agent's process, as in the member key. The task ends with that process.
     pub agent: String,

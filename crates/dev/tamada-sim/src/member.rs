@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tamada_core::{Agent, Arm, DcsWrite, Event, JobId, Setup};
-use tamada_dcs_lock::name::{Claim, Claimant, KeyWrite, Ownership};
+use tamada_dcs_lock::name::{Claimant, KeyWrite, NameClaim, Ownership};
 use tamada_model::{Cluster, KeyVersion, Mono, PostgresFacts, Reply, Report};
 
 use crate::dcs::{Client, Request};
@@ -105,7 +105,7 @@ pub enum RequestKind {
 /// Why an agent with an ID writes its member key.
 pub enum KeyPurpose {
     /// It is starting, and has read this cluster.
-    Claim(Box<Claim>, Arc<Cluster>),
+    Claim(Box<NameClaim>, Arc<Cluster>),
     Publish,
     /// The DCS has granted the request for the lock that was sent then.
     ConfirmLock(Moment),

@@ -19,7 +19,7 @@ use crate::inspect::{control, data_dir};
 use crate::job::CancelToken;
 use crate::markers::Marker;
 use crate::old_wal::segments_before;
-use crate::watch::Watch;
+use crate::watch::ProgressWatch;
 use crate::{PgError, Postgres, storage, wal};
 
 const FIRST_RETRY: Duration = Duration::from_secs(1);
@@ -46,7 +46,7 @@ struct Search {
     due: Option<Mono>,
     pause: Duration,
     /// Shows the failure in `why` and `doctor`.
-    failing: Option<Watch>,
+    failing: Option<ProgressWatch>,
     /// The files that the last attempt has left in `pg_wal`.
     unsaved: Vec<String>,
 }
@@ -230,7 +230,7 @@ impl Postgres {
 
     async fn archive_kept_wal(&self, place: &Path) {
         let cancel = CancelToken::default().watched_by(self, Wait::KeptWal);
-        let mut failing: Option<Watch> = None;
+        let mut failing: Option<ProgressWatch> = None;
         let (mut pause, mut failures) = (FIRST_RETRY, 0_usize);
         loop {
             let current = self.kept_wal_places();

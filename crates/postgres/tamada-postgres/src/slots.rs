@@ -35,7 +35,7 @@ pub(crate) struct Consumers {
     record: SlotRecord,
     has_read_record: bool,
     pub native: native::NativeSync,
-    watch: gaps::Watch,
+    watch: gaps::GapWatch,
     /// The physical slots that were replaced because they had lost their WAL, and are not reported yet.
     recreated: BTreeSet<String>,
 }

@@ -1,6 +1,6 @@
 //! The progress watch, which every wait in [`tamada_model::Wait`] uses.
 //!
-//! A step samples the processes that it waits for and passes them to its [`Watch`]. The watch keeps the time of the last
+//! A step samples the processes that it waits for and passes them to its [`ProgressWatch`]. The watch keeps the time of the last
 //! progress, tells the step when the limit has passed, and shows the wait to each probe, and so to `why`.
 //!
 //! `program.rs` watches the agent's children, `files.rs` its own file operations, `shutdown.rs` a server that stops, and
@@ -76,7 +76,7 @@ fn lock<T>(state: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// One wait, for as long as this value lives.
-pub(crate) struct Watch {
+pub(crate) struct ProgressWatch {
     state: Arc<Mutex<State>>,
     id: u64,
     progress_timeout: Duration,
@@ -86,7 +86,7 @@ pub(crate) struct Watch {
 }
 
 impl Watches {
-    fn begin(&self, wait: Wait, progress_timeout: Duration) -> Watch {
+    fn begin(&self, wait: Wait, progress_timeout: Duration) -> ProgressWatch {
         let (state, now) = (Arc::clone(&self.state), mono());
         let id = {
             let mut state = lock(&state);
@@ -96,14 +96,14 @@ impl Watches {
             state.current.insert(id, entry);
             id
         };
-        let watch = Watch { state, id, progress_timeout, sample: None, expired_at: None };
+        let watch = ProgressWatch { state, id, progress_timeout, sample: None, expired_at: None };
         watch.set_wait(wait);
         watch
     }
 }
 
 impl Postgres {
-    pub(crate) fn watch(&self, wait: Wait) -> Watch {
+    pub(crate) fn watch(&self, wait: Wait) -> ProgressWatch {
         self.0.watches.begin(wait, self.config().progress_timeout)
     }
 
@@ -210,7 +210,7 @@ fn work_of(process: &Activity, work: Work) -> Work {
     }
 }
 
-impl Watch {
+impl ProgressWatch {
     fn entry<T>(&self, access: impl FnOnce(&mut Entry) -> T) -> T {
         access(lock(&self.state).current.get_mut(&self.id).expect("only the drop removes the entry"))
     }
@@ -279,7 +279,7 @@ impl Watch {
     }
 }
 
-impl Drop for Watch {
+impl Drop for ProgressWatch {
     fn drop(&mut self) {
         let mut state = lock(&self.state);
         if let Some(entry) = state.current.remove(&self.id).filter(|_| self.expired_at.is_none()) {

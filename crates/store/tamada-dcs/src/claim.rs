@@ -5,7 +5,7 @@
 use std::future::ready;
 use std::time::Duration;
 
-use tamada_model::{Action, Blocker, Claim, Claims, Cluster, Versioned};
+use tamada_model::{Action, Blocker, Claims, Cluster, CommandClaim, Versioned};
 use tamada_os::clock::{self, Deadline, Stopwatch};
 use tamada_wire::events::one_line;
 use tamada_wire::keys::{claims_json, parse_claims};
@@ -15,9 +15,9 @@ use crate::{AuxiliaryKey, Change, Dcs, DcsError, UpdateError, key, update};
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A claim that is not taken yet.
-pub fn new(command: &str, by: &str) -> Claim {
+pub fn new(command: &str, by: &str) -> CommandClaim {
     let (id, renewed_at) = (format!("{:016x}", fastrand::u64(..)), clock::now().wall);
-    Claim { id, command: one_line(command), by: one_line(by), renewed_at, ttl: Claim::TTL, leaving: None }
+    CommandClaim { id, command: one_line(command), by: one_line(by), renewed_at, ttl: CommandClaim::TTL, leaving: None }
 }
 
 /// Takes the claim if the table permits the action. A holder that `replaces` accepts does not count. The call recognizes
@@ -26,9 +26,9 @@ pub fn new(command: &str, by: &str) -> Claim {
 /// Only the claim's key is compared. That is enough, because a recovery and an upgrade begin under the claim too.
 pub async fn take(
     dcs: &dyn Dcs,
-    own: &Claim,
+    own: &CommandClaim,
     action: Action,
-    replaces: impl Fn(&Claim) -> bool,
+    replaces: impl Fn(&CommandClaim) -> bool,
     timeout: Duration,
 ) -> Result<(), UpdateError<Blocker>> {
     let change = |mut cluster: Cluster| {
@@ -36,7 +36,7 @@ pub async fn take(
             key.value.held.take_if(|held| held.id == own.id || replaces(held));
         }
         let blocker = cluster.blocker(action);
-        let held = Some(Claim { renewed_at: clock::now().wall, ..own.clone() });
+        let held = Some(CommandClaim { renewed_at: clock::now().wall, ..own.clone() });
         let claims = Claims { held, ..cluster.claims.map(|key| key.value).unwrap_or_default() };
         ready(blocker.map_or(Ok(Change::Write(claims, ())), Err))
     };
@@ -55,7 +55,7 @@ pub async fn edit(dcs: &dyn Dcs, timeout: Duration, edit: impl Fn(&mut Claims)) 
 }
 
 /// Does nothing if the claim is another's by now.
-pub async fn renew(dcs: &dyn Dcs, own: &Claim, timeout: Duration) -> Result<(), UpdateError> {
+pub async fn renew(dcs: &dyn Dcs, own: &CommandClaim, timeout: Duration) -> Result<(), UpdateError> {
     let renew = |claims: &mut Claims| {
         claims.held.iter_mut().filter(|held| held.id == own.id).for_each(|held| held.renewed_at = clock::now().wall);
     };
@@ -63,17 +63,22 @@ pub async fn renew(dcs: &dyn Dcs, own: &Claim, timeout: Duration) -> Result<(), 
 }
 
 /// Removes a claim that [`stays_silent`] has watched, unless it was renewed since.
-pub async fn lapse(dcs: &dyn Dcs, silent: &Claim, timeout: Duration) -> Result<(), UpdateError> {
+pub async fn lapse(dcs: &dyn Dcs, silent: &CommandClaim, timeout: Duration) -> Result<(), UpdateError> {
     edit(dcs, timeout, |claims| drop(claims.held.take_if(|held| held == silent))).await
 }
 
-pub async fn held(dcs: &dyn Dcs, timeout: Duration) -> Result<Option<Claim>, DcsError> {
+pub async fn held(dcs: &dyn Dcs, timeout: Duration) -> Result<Option<CommandClaim>, DcsError> {
     Ok(parse(dcs.read_auxiliary(AuxiliaryKey::Claim, timeout).await?).held)
 }
 
 /// Whether the claim stays as it is for this time, by the caller's monotonic clock. A failed read ends the watch, because
 /// the holder may be unable to renew meanwhile.
-pub async fn stays_silent(dcs: &dyn Dcs, claim: &Claim, time: Duration, timeout: Duration) -> Result<bool, DcsError> {
+pub async fn stays_silent(
+    dcs: &dyn Dcs,
+    claim: &CommandClaim,
+    time: Duration,
+    timeout: Duration,
+) -> Result<bool, DcsError> {
     let watched = Stopwatch::start();
     loop {
         let left = time.saturating_sub(watched.time());

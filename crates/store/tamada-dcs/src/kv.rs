@@ -20,7 +20,7 @@ use tracing::debug;
 pub use crate::backend::{
     Intent, Item, KeyOps, KvBackend, LockOps, MemberOps, Precondition, WatchOps, after_lost_reply,
 };
-use crate::lock::{Claim, ReadError, SharedLock};
+use crate::lock::{LockClaim, ReadError, SharedLock};
 pub use crate::member_key::publish_member;
 use crate::member_key::replace_member;
 use crate::notify::ChangeNotifier;
@@ -101,7 +101,7 @@ impl<T: KvBackend> KvDcs<T> {
         self.write(name, async move { self.backend.write(key, None, &precondition, deadline).await })
     }
 
-    fn claim(&self, name: &'static str, claim: Claim, timeout: Duration) -> BoxFuture<'_, LockResult> {
+    fn claim(&self, name: &'static str, claim: LockClaim, timeout: Duration) -> BoxFuture<'_, LockResult> {
         self.write(name, self.lock.claim(&*self.backend, claim, Deadline::after(timeout)))
     }
 
@@ -150,19 +150,19 @@ impl<T: KvBackend> Dcs for KvDcs<T> {
     }
 
     fn acquire_leader(&self, timeout: Duration) -> BoxFuture<'_, LockResult> {
-        self.claim("attempt_to_acquire_leader", Claim::Acquire, timeout)
+        self.claim("attempt_to_acquire_leader", LockClaim::Acquire, timeout)
     }
 
     fn renew_leader(&self, renewal: Renewal, timeout: Duration) -> BoxFuture<'_, LockResult> {
-        self.claim("update_leader", Claim::Renew(renewal), timeout)
+        self.claim("update_leader", LockClaim::Renew(renewal), timeout)
     }
 
     fn take_leader(&self, timeout: Duration) -> BoxFuture<'_, LockResult> {
-        self.claim("take_leader", Claim::Take, timeout)
+        self.claim("take_leader", LockClaim::Take, timeout)
     }
 
     fn take_over(&self, takeover: Takeover, timeout: Duration) -> BoxFuture<'_, LockResult> {
-        self.claim("take_over", Claim::TakeOver(takeover), timeout)
+        self.claim("take_over", LockClaim::TakeOver(takeover), timeout)
     }
 
     fn last_renewal(&self) -> Option<(MemberName, Mono)> {

@@ -20,7 +20,7 @@ use crate::{DcsError, Grant, LockResult, Renewal, WriteResult};
 #[derive(Clone)]
 pub(crate) struct SharedLock(Arc<Mutex<KnownLock>>);
 
-pub(crate) enum Claim {
+pub(crate) enum LockClaim {
     Acquire,
     Renew(Renewal),
     Take,
@@ -100,7 +100,7 @@ impl SharedLock {
         deadline: Deadline,
     ) -> WriteResult<()> {
         let deadline = deadline.min(Deadline::after(mono().until(lease_end)));
-        let result = self.write(backend, &Claim::Take, reset, deadline).await;
+        let result = self.write(backend, &LockClaim::Take, reset, deadline).await;
         let other = found.leader_name().filter(|name| *name != backend.local().me());
         if let (WriteResult::Done(_), Some(other)) = (&result, other) {
             warn!("the restored leader key named {other}; replaced it, because this member's lease is still running");
@@ -109,7 +109,7 @@ impl SharedLock {
     }
 
     /// Tries again if the backend notices a reset during the write, so that the leader keeps its lock.
-    pub async fn claim<T: KvBackend>(&self, backend: &T, claim: Claim, deadline: Deadline) -> LockResult {
+    pub async fn claim<T: KvBackend>(&self, backend: &T, claim: LockClaim, deadline: Deadline) -> LockResult {
         let mut unanswered = None;
         loop {
             let reset = backend.last_reset();
@@ -119,8 +119,8 @@ impl SharedLock {
                 false => Ok(()),
             };
             let is_allowed = match claim {
-                Claim::Acquire | Claim::Renew(_) => self.known().may_acquire(mono()),
-                Claim::Take | Claim::TakeOver(_) => self.known().may_take(mono()),
+                LockClaim::Acquire | LockClaim::Renew(_) => self.known().may_acquire(mono()),
+                LockClaim::Take | LockClaim::TakeOver(_) => self.known().may_take(mono()),
             };
             let result = match read {
                 Err(ReadError::Indeterminate(reason)) => WriteResult::Indeterminate(reason),
@@ -140,19 +140,25 @@ impl SharedLock {
     }
 
     /// Writes the lock with a new record. The grant never exceeds the ttl that the record has announced.
-    async fn write<T: KvBackend>(&self, backend: &T, claim: &Claim, reset: Reset, deadline: Deadline) -> LockResult {
+    async fn write<T: KvBackend>(
+        &self,
+        backend: &T,
+        claim: &LockClaim,
+        reset: Reset,
+        deadline: Deadline,
+    ) -> LockResult {
         let (started, requested) = (mono(), backend.local().times().lock_ttl);
         let announced = backend.granted_ttl().map_or(requested, |granted| granted.min(requested));
         let mut pending = match claim {
-            Claim::Renew(renewal) => backend.local().pending_writes(renewal),
-            Claim::Acquire | Claim::Take | Claim::TakeOver(_) => PendingWrites::default(),
+            LockClaim::Renew(renewal) => backend.local().pending_writes(renewal),
+            LockClaim::Acquire | LockClaim::Take | LockClaim::TakeOver(_) => PendingWrites::default(),
         };
         pending.set_renewal(self.next_record(Some(announced)));
         let result = match claim {
-            Claim::Acquire => backend.lock(Intent::Acquire, &mut pending, deadline).await,
-            Claim::Renew(_) => backend.lock(Intent::Renew, &mut pending, deadline).await,
-            Claim::Take => backend.lock(Intent::Take, &mut pending, deadline).await,
-            Claim::TakeOver(takeover) => backend.take_over(takeover, &mut pending, deadline).await,
+            LockClaim::Acquire => backend.lock(Intent::Acquire, &mut pending, deadline).await,
+            LockClaim::Renew(_) => backend.lock(Intent::Renew, &mut pending, deadline).await,
+            LockClaim::Take => backend.lock(Intent::Take, &mut pending, deadline).await,
+            LockClaim::TakeOver(takeover) => backend.take_over(takeover, &mut pending, deadline).await,
         };
         if backend.last_reset() != reset && !matches!(result, WriteResult::Failed(_)) {
             return WriteResult::Indeterminate(interrupted(T::NAME));

@@ -5,7 +5,7 @@ pub mod duplicates;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tamada_dcs_lock::name::{Claim, LockStep, LockWrite, Ownership, Sighting, Verdict};
+use tamada_dcs_lock::name::{LockStep, LockWrite, NameClaim, Ownership, Sighting, Verdict};
 use tamada_model::{AgentId, Cluster, Member, MemberName, Report};
 use tamada_os::clock::{Deadline, mono};
 use tamada_os::locked;
@@ -26,7 +26,7 @@ struct Shared {
 
 impl Name {
     /// Takes the member key for an agent that is starting.
-    pub async fn claim(dcs: &dyn Dcs, name: MemberName, claim: Claim, timeout: Duration) -> WriteResult<Self> {
+    pub async fn claim(dcs: &dyn Dcs, name: MemberName, claim: NameClaim, timeout: Duration) -> WriteResult<Self> {
         let may_be_outdated = claim.may_be_outdated;
         let ownership = match dcs.take_member(&claim.write.record, claim.write.replaces, timeout).await.done() {
             Ok(_) => claim.granted(mono()),
@@ -41,7 +41,7 @@ impl Name {
         locked(&self.0.ownership).agent()
     }
 
-    /// See [`Claim::may_be_outdated`].
+    /// See [`NameClaim::may_be_outdated`].
     pub fn may_be_outdated(&self) -> bool {
         self.0.may_be_outdated
     }

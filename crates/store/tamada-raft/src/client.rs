@@ -65,7 +65,7 @@ pub struct ReadReply {
 }
 
 /// A stream of changes. Dropping it cancels the watch.
-pub struct Watch {
+pub struct KeyWatch {
     pub(crate) start_revision: Revision,
     pub(crate) changes: mpsc::Receiver<Result<Changes, WatchEnd>>,
 }
@@ -286,7 +286,7 @@ impl Client {
     }
 
     /// Watches these keys, starting at revision `from`, or after the current revision if it is `None`.
-    pub async fn watch(&self, keys: Keys, from: Option<Revision>, timeout: Duration) -> Result<Watch, StoreError> {
+    pub async fn watch(&self, keys: Keys, from: Option<Revision>, timeout: Duration) -> Result<KeyWatch, StoreError> {
         match &self.0 {
             Backend::Local(node, remote) if node.is_running() => match node.watch(keys.clone(), from).await {
                 Err(StoreError::Unreachable(reason)) if remote.has_no_addresses() => {
@@ -327,7 +327,7 @@ impl StoreError {
     }
 }
 
-impl Watch {
+impl KeyWatch {
     /// The store's revision when the watch started.
     pub fn start_revision(&self) -> Revision {
         self.start_revision

@@ -23,8 +23,8 @@ use tamada_os::clock;
 
 pub use address_book::remembered_addresses;
 pub use client::{
-    Changes, Client, Consistency, LocalStatus, MemberChange, MemberStatus, ReadReply, StoreError, StoreStatus,
-    Submitted, Watch, WatchEnd,
+    Changes, Client, Consistency, KeyWatch, LocalStatus, MemberChange, MemberStatus, ReadReply, StoreError,
+    StoreStatus, Submitted, WatchEnd,
 };
 pub use node::{StartError, Voter, VoterConfig, VoterFailure, even_count_advice};
 pub use recover::{RecoverError, recover};

@@ -31,7 +31,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
 use crate::check_timer::next_check;
-use crate::client::{Consistency, LocalStatus, ReadReply, StoreError, Watch, WatchEnd};
+use crate::client::{Consistency, KeyWatch, LocalStatus, ReadReply, StoreError, WatchEnd};
 use crate::clock;
 use crate::consensus::{LogStore, Proposer, Raft, StateMachine, Ticker, Urgency};
 use crate::disk::Disk;
@@ -95,7 +95,7 @@ impl LocalNode {
         response.unwrap_or_else(|_| Err(Failure::Indeterminate(STOPPED.to_owned())))
     }
 
-    pub async fn watch(&self, keys: Keys, from: Option<Revision>) -> Result<Watch, StoreError> {
+    pub async fn watch(&self, keys: Keys, from: Option<Revision>) -> Result<KeyWatch, StoreError> {
         let node = self.node.clone();
         let stopped = |_| Err(StoreError::Unreachable(STOPPED.to_owned()));
         self.runtime.spawn(async move { node.watch(keys, from) }).await.unwrap_or_else(stopped)
@@ -179,7 +179,7 @@ impl Node {
 
     /// Starts a watch, which ends when this node stops participating in the cluster. Otherwise the watch would wait
     /// forever for changes that the node no longer receives.
-    pub fn watch(self: &Arc<Self>, keys: Keys, from: Option<Revision>) -> Result<Watch, StoreError> {
+    pub fn watch(self: &Arc<Self>, keys: Keys, from: Option<Revision>) -> Result<KeyWatch, StoreError> {
         if !self.participates() {
             return Err(StoreError::Unreachable(self.unavailable_reason()));
         }
@@ -199,7 +199,7 @@ impl Node {
                 }
             }
         });
-        Ok(Watch { start_revision, changes })
+        Ok(KeyWatch { start_revision, changes })
     }
 
     fn participates(&self) -> bool {

@@ -7,7 +7,7 @@ use tamada_net::address::{split, unbracket};
 use tokio::sync::mpsc;
 
 use crate::address_book::AddressBook;
-use crate::client::{StoreError, Watch, WatchEnd};
+use crate::client::{KeyWatch, StoreError, WatchEnd};
 use crate::clock;
 use crate::disk::locked;
 use crate::peers::{Peers, Rpc};
@@ -131,7 +131,7 @@ impl RemoteClient {
         *locked(&self.0.first) = next;
     }
 
-    pub async fn watch(&self, keys: Keys, from: Option<Revision>, timeout: Duration) -> Result<Watch, StoreError> {
+    pub async fn watch(&self, keys: Keys, from: Option<Revision>, timeout: Duration) -> Result<KeyWatch, StoreError> {
         let what = crate::codec::encode_range(&Range { at: from, ..Range::of(keys) });
         let mut last = StoreError::Unreachable(NO_ADDRESS.to_owned());
         let mut attempts = self.attempts(timeout);
@@ -160,11 +160,11 @@ fn attempt_timeout(deadline: Duration, tries_left: usize) -> Duration {
 }
 
 /// Waits for the voter to report the start revision, then forwards the stream's changes.
-async fn begin(mut stream: Stream, timeout: Duration) -> Result<Watch, String> {
+async fn begin(mut stream: Stream, timeout: Duration) -> Result<KeyWatch, String> {
     let first = tokio::time::timeout(timeout, next_message(&mut stream)).await;
     let start_revision = match first {
         Ok(WatchMessage::Started(revision)) => revision,
-        Ok(WatchMessage::End(end)) => return Ok(Watch::ended(end)),
+        Ok(WatchMessage::End(end)) => return Ok(KeyWatch::ended(end)),
         Ok(WatchMessage::Changes(_)) => return Err("the watch sent changes before its start revision".to_owned()),
         Err(_) => return Err("no answer in time".to_owned()),
     };
@@ -188,7 +188,7 @@ async fn begin(mut stream: Stream, timeout: Duration) -> Result<Watch, String> {
             }
         }
     });
-    Ok(Watch { start_revision, changes })
+    Ok(KeyWatch { start_revision, changes })
 }
 
 async fn next_message(stream: &mut Stream) -> WatchMessage {

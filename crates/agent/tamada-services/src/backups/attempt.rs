@@ -9,7 +9,7 @@ use tamada_model::document::boolean;
 use tamada_model::{Backup, CatalogDepth, Cluster, JobEnd, Mono, SystemId};
 use tamada_os::clock;
 use tamada_postgres::{CancelToken, CopyProgress, PgBackRest, PgError, Recheck};
-use tamada_wire::backup_tasks::{BackupTasks, Claim, Outcome, Reason, Request, Task};
+use tamada_wire::backup_tasks::{BackupTasks, Outcome, Reason, Request, Task, TaskClaim};
 use tamada_wire::beside::CopyState;
 use tamada_wire::events::one_line;
 use tokio::sync::watch;
@@ -35,7 +35,7 @@ struct Work {
     checker: Arc<Checker>,
     cluster: Arc<Cluster>,
     task: Task,
-    claim: Claim,
+    claim: TaskClaim,
     request: Option<Request>,
     restored_timeline: Option<u32>,
     started: Mono,
@@ -51,7 +51,7 @@ impl Attempt {
         cluster: &Arc<Cluster>,
         tasks: &BackupTasks,
         task: Task,
-        claim: &Claim,
+        claim: &TaskClaim,
     ) -> Self {
         let work = Arc::new(Work {
             context: context.clone(),
@@ -77,7 +77,7 @@ impl Attempt {
         Self { work, end }
     }
 
-    pub fn serves(&self, claim: &Claim) -> bool {
+    pub fn serves(&self, claim: &TaskClaim) -> bool {
         (&claim.agent, claim.started_at) == (&self.work.claim.agent, self.work.claim.started_at)
     }
 
@@ -91,7 +91,7 @@ impl Attempt {
         self.end.borrow().clone().or(is_gone.then_some(End::Interrupted))
     }
 
-    pub fn show_progress(&self, claim: &mut Claim) {
+    pub fn show_progress(&self, claim: &mut TaskClaim) {
         claim.percent = *self.work.copied_percent.borrow();
         claim.step = (self.work.task == Task::Verify).then(|| self.work.verification.borrow().to_string());
     }

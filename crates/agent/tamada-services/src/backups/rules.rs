@@ -8,7 +8,7 @@ mod tests;
 
 use tamada_config::schedule::BackupSchedule;
 use tamada_model::{Action, AgentId, Cluster, Member, MemberName, State, Wall};
-use tamada_wire::backup_tasks::{BackupTasks, Claim, History, Outcome, Reason, Request, Scheduled, Task};
+use tamada_wire::backup_tasks::{BackupTasks, History, Outcome, Reason, Request, Scheduled, Task, TaskClaim};
 use tamada_wire::events::one_line;
 
 const HOUR: i64 = 3600;
@@ -94,7 +94,7 @@ pub fn advance(tasks: &mut BackupTasks, facts: &Facts<'_>) {
     if tasks.history.is_none() && own.supports_pitr {
         tasks.history = history(cluster);
     }
-    let is_alive = |claim: &Claim| {
+    let is_alive = |claim: &TaskClaim| {
         let agent = cluster.member(&MemberName::new(&claim.member)).and_then(|member| member.agent);
         agent.is_some() && agent == AgentId::parse(&claim.agent)
     };
@@ -118,7 +118,7 @@ pub fn advance(tasks: &mut BackupTasks, facts: &Facts<'_>) {
     for task in Task::ALL {
         if let Some(request) = tasks[task].request.as_ref().filter(|request| may_claim(tasks, task, request, facts)) {
             let (member, agent, requested_at) = (facts.name.to_string(), facts.agent.to_string(), request.at);
-            let claim = Claim { member, agent, requested_at, started_at: facts.now, step: None, percent: None };
+            let claim = TaskClaim { member, agent, requested_at, started_at: facts.now, step: None, percent: None };
             tasks[task].running = Some(claim);
         }
     }

@@ -35,7 +35,7 @@ const OWNER_TIMEOUT: Duration = Duration::from_secs(90);
 /// of a successor before it takes the virtual IP.
 const FIRST_DELAY: Duration = Duration::from_secs(1);
 
-struct Keeper {
+struct StanzaKeeper {
     postgres: Postgres,
     dcs: Arc<dyn Dcs>,
     reports: watch::Receiver<Arc<Report>>,
@@ -72,7 +72,7 @@ struct Duty {
 }
 
 pub fn start(context: &Context) {
-    context.spawn(Keeper {
+    context.spawn(StanzaKeeper {
         postgres: context.postgres.clone(),
         dcs: context.dcs.clone(),
         reports: context.reports.clone(),
@@ -120,7 +120,7 @@ pub(crate) fn other_owner(report: &Report, records: &[String]) -> Option<String>
     }
 }
 
-impl Service for Keeper {
+impl Service for StanzaKeeper {
     const NAME: &'static str = "stanza";
     /// It makes several requests to a repository that may be far away, or not respond.
     const LONGEST_ROUND: Duration = Duration::from_secs(3600);
@@ -144,7 +144,7 @@ impl Service for Keeper {
     }
 }
 
-impl Keeper {
+impl StanzaKeeper {
     async fn converge(&mut self, report: &Report, cluster: &Cluster, layers: &Arc<Layers>, repository: String) {
         if report.cluster_seen_at > Some(self.written_at) && cluster.backups != self.stored {
             self.stored.clone_from(&cluster.backups);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tamada_diagnose::doctor::{self, DEFAULT_MAX_BACKUP_AGE, Limits, Observed, Outcome, TrialAge};
-use tamada_model::{Cluster, Code, Mono, Watch};
+use tamada_model::{Cluster, Code, Escalation, Mono};
 use tamada_os::clock;
 use tamada_postgres::DiskSpace;
 use tamada_wire::backup_tasks::{BackupTasks, Task};
@@ -107,7 +107,7 @@ fn public_outcomes(mut observed: Observed, limits: Limits) -> Vec<Outcome> {
     members.flat_map(|member| &mut member.diagnostics).for_each(|diagnosed| make_public(&mut diagnosed.facts));
     let public = doctor::check(&observed, limits);
     let reword = |mut full: Outcome| {
-        if full.code.and_then(Code::watch) == Some(Watch::Unnamed) {
+        if full.code.and_then(Code::escalation) == Some(Escalation::Unnamed) {
             (full.code, full.check) = (Some(Code::RestrictedFinding), "access");
         }
         if public.contains(&full) {

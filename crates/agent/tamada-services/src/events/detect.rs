@@ -48,7 +48,7 @@ pub enum Check {
 }
 
 /// An event that is due once it has been for `delay`.
-struct Finding {
+struct DueEvent {
     kind: Kind,
     subject: Option<String>,
     text: String,

@@ -10,7 +10,7 @@ use tamada_fence::guard::{Address, AddressDeadlines};
 use tamada_model::VirtualIp;
 use tamada_os::locked;
 use tamada_process::runner::Runner;
-use tamada_vip::{Desired, Keeper, Status};
+use tamada_vip::{AddressKeeper, Desired, Status};
 
 use super::REMOVAL_TIMEOUT;
 
@@ -25,7 +25,7 @@ pub fn key(vip: &VirtualIp) -> Key {
 
 #[derive(Clone)]
 pub struct Addresses {
-    keeper: Keeper,
+    keeper: AddressKeeper,
     guard: AddressDeadlines,
     entries: Arc<Mutex<BTreeMap<Key, Entry>>>,
 }
@@ -37,7 +37,7 @@ struct Entry {
 }
 
 impl Addresses {
-    pub fn start(runner: &Runner, keeper: Keeper, guard: AddressDeadlines) -> Self {
+    pub fn start(runner: &Runner, keeper: AddressKeeper, guard: AddressDeadlines) -> Self {
         let addresses = Self { keeper, guard, entries: Arc::default() };
         let state = (addresses.clone(), addresses.keeper.attempts(), runner.clone());
         runner.spawn(NAME, state, |(addresses, attempts, runner)| {
@@ -52,7 +52,7 @@ impl Addresses {
         addresses
     }
 
-    pub fn keeper(&self) -> &Keeper {
+    pub fn keeper(&self) -> &AddressKeeper {
         &self.keeper
     }
 

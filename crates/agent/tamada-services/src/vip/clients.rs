@@ -12,7 +12,7 @@ use tamada_api::client::Client;
 use tamada_model::{MemberName, Reply};
 use tamada_os::locked;
 use tamada_process::runner::Runner;
-use tamada_vip::{Connections, Keeper, MAX_CONNECTIONS, Status};
+use tamada_vip::{AddressKeeper, Connections, MAX_CONNECTIONS, Status};
 use tamada_wire::vip::{ConnectionsReply, ConnectionsUpdate};
 use tokio::runtime::{Handle, Runtime};
 use tokio::sync::{oneshot, watch};
@@ -74,14 +74,14 @@ impl Tracked {
 pub struct Clients {
     runtime: Handle,
     _running: oneshot::Sender<()>,
-    keeper: Keeper,
+    keeper: AddressKeeper,
     client: Client,
     peers: watch::Sender<Peers>,
     addresses: BTreeMap<IpAddr, (Tracked, AbortHandle)>,
 }
 
 impl Clients {
-    pub fn start(keeper: Keeper, client: Client) -> io::Result<Self> {
+    pub fn start(keeper: AddressKeeper, client: Client) -> io::Result<Self> {
         let ((_running, dropped), (hand_over, handed)) = (oneshot::channel(), mpsc::channel::<Runtime>());
         // The thread comes first, because dropping a runtime here would panic.
         // Ends when this handle is dropped.

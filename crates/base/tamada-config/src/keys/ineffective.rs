@@ -4,7 +4,7 @@ use serde_json::Value;
 use tamada_model::Document;
 use tamada_model::document::{boolean, scalar_text, truthy};
 
-use super::{DYNAMIC_ONLY, Finding, Hint, MAX_WARNINGS, Problem, finding};
+use super::{DYNAMIC_ONLY, Hint, IneffectiveKey, MAX_WARNINGS, Problem, finding};
 use crate::check::standby_slots_obstacle;
 use crate::nearest::nearest;
 use crate::path::{at, flag, section, text};
@@ -43,7 +43,7 @@ const REPLACED_BY_ETCD3_URL: &[&str] =
 
 const SLOT_KEYS: [&str; 4] = ["type", "database", "plugin", "cluster_type"];
 
-pub(super) fn find(document: &Document, layer: Layer) -> Vec<Finding> {
+pub(super) fn find(document: &Document, layer: Layer) -> Vec<IneffectiveKey> {
     let mut findings = overridden(document);
     match layer {
         Layer::Local => {
@@ -74,7 +74,7 @@ pub fn is_superseded(document: &Document, path: &str) -> bool {
     })
 }
 
-fn overridden(document: &Document) -> Vec<Finding> {
+fn overridden(document: &Document) -> Vec<IneffectiveKey> {
     let is_set = |path: &str| is_set(document, path);
     let mut findings = Vec::new();
     for (winner, losers) in OVERRIDES.iter().filter(|(winner, _)| is_set(winner)) {
@@ -85,7 +85,7 @@ fn overridden(document: &Document) -> Vec<Finding> {
 }
 
 /// PostgreSQL parameters that a member may not set for itself.
-fn shared_parameters(local: &Document) -> impl Iterator<Item = Finding> {
+fn shared_parameters(local: &Document) -> impl Iterator<Item = IneffectiveKey> {
     let names = section(local, key!("postgresql.parameters")).into_iter().flat_map(Document::keys);
     names.filter_map(|name| {
         let problem = match controlled::find(name)?.name {
@@ -97,21 +97,21 @@ fn shared_parameters(local: &Document) -> impl Iterator<Item = Finding> {
     })
 }
 
-fn bootstrap_method(local: &Document) -> Option<Finding> {
+fn bootstrap_method(local: &Document) -> Option<IneffectiveKey> {
     let method = text(local, key!("bootstrap.method")).filter(|method| method != "initdb")?;
     let problem = format!("is ignored because bootstrap.{}.command is not set; initdb is used", redact::key(&method));
     let lacks = |key| text(local, &format!("bootstrap.{method}.{key}")).is_none();
     (lacks("command") && lacks("url")).then(|| finding("bootstrap.method", problem))
 }
 
-fn unused_dcs_sections(local: &Document) -> impl Iterator<Item = Finding> {
+fn unused_dcs_sections(local: &Document) -> impl Iterator<Item = IneffectiveKey> {
     let chosen = rows::chosen_dcs(local).unwrap_or_default();
     let unused = rows::DCS_SECTIONS.into_iter().filter(move |dcs| *dcs != chosen && at(local, dcs).is_some());
     unused.map(move |dcs| finding(dcs, format!("is ignored because {chosen} is set")))
 }
 
 /// Certificates do not switch TLS on.
-fn dcs_tls_files(local: &Document) -> Vec<Finding> {
+fn dcs_tls_files(local: &Document) -> Vec<IneffectiveKey> {
     let Some(dcs) = rows::chosen_dcs(local) else { return Vec::new() };
     let path = |key: &str| format!("{dcs}.{key}");
     let is_https = |keys: &[&str]| {
@@ -129,7 +129,7 @@ fn dcs_tls_files(local: &Document) -> Vec<Finding> {
 }
 
 /// As in Patroni, any text in a boolean tag is true, and a priority that is not a number is 1.
-fn tag_values(local: &Document) -> impl Iterator<Item = Finding> {
+fn tag_values(local: &Document) -> impl Iterator<Item = IneffectiveKey> {
     rows::all().filter_map(|row| {
         let value = at(local, row.path)?;
         if row.kind == Kind::TagBool && truthy(value) && boolean(value) != Some(true) {
@@ -141,14 +141,14 @@ fn tag_values(local: &Document) -> impl Iterator<Item = Finding> {
 }
 
 /// Values that a generated file leaves for the operator to fill in. In an address, a port follows the placeholder.
-fn placeholders(local: &Document) -> impl Iterator<Item = Finding> {
+fn placeholders(local: &Document) -> impl Iterator<Item = IneffectiveKey> {
     let is_placeholder = |value: String| value.split(':').next() == Some(PLACEHOLDER);
     let unfilled = rows::all().filter(move |row| text(local, row.path).is_some_and(is_placeholder));
     unfilled.map(|row| finding(row.path, format!("is still the placeholder {PLACEHOLDER}; replace it")))
 }
 
 /// `tamada init` turns the setting on for every synchronous cluster, and it matters only with logical decoding.
-fn standby_slots(dynamic: &Document) -> Option<Finding> {
+fn standby_slots(dynamic: &Document) -> Option<IneffectiveKey> {
     let path = key!("manage_synchronized_standby_slots");
     let decodes =
         text(dynamic, "postgresql.parameters.wal_level").is_some_and(|level| level.eq_ignore_ascii_case("logical"));
@@ -157,7 +157,7 @@ fn standby_slots(dynamic: &Document) -> Option<Finding> {
 }
 
 /// Unknown properties of permanent slots and of the entries of `ignore_slots`.
-fn slot_keys(dynamic: &Document) -> impl Iterator<Item = Finding> {
+fn slot_keys(dynamic: &Document) -> impl Iterator<Item = IneffectiveKey> {
     let permanent = ["slots", "permanent_slots", "permanent_replication_slots"].into_iter().flat_map(|key| {
         let slots = section(dynamic, key).into_iter().flatten();
         slots.map(move |(name, slot)| (format!("{key}.{}", redact::key(name)), slot, None))
@@ -169,7 +169,7 @@ fn slot_keys(dynamic: &Document) -> impl Iterator<Item = Finding> {
         let keys = slot.as_object().into_iter().flat_map(Document::keys);
         keys.filter(move |key| !known().any(|known| known == key.as_str())).map(move |key| {
             let hint = nearest(key, known()).map(|known| Hint::Nearest(known.to_owned()));
-            Finding { path: format!("{path}.{}", redact::key(key)), problem: Problem::UnknownKey(hint) }
+            IneffectiveKey { path: format!("{path}.{}", redact::key(key)), problem: Problem::UnknownKey(hint) }
         })
     })
 }

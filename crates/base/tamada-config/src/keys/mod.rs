@@ -32,7 +32,7 @@ const LEGACY_USERS: [(&str, &str); 3] = [
 ];
 
 /// A key without effect.
-struct Finding {
+struct IneffectiveKey {
     path: String,
     problem: Problem,
 }
@@ -66,8 +66,8 @@ impl fmt::Display for Problem {
     }
 }
 
-fn finding(path: impl Into<String>, problem: impl Into<String>) -> Finding {
-    Finding { path: path.into(), problem: Problem::Other(problem.into()) }
+fn finding(path: impl Into<String>, problem: impl Into<String>) -> IneffectiveKey {
+    IneffectiveKey { path: path.into(), problem: Problem::Other(problem.into()) }
 }
 
 /// Warnings about the local configuration, `bootstrap.dcs` included. `dynamic` may name custom replica methods.
@@ -75,7 +75,8 @@ pub fn in_local(local: &LocalConfig, dynamic: &Document) -> Vec<String> {
     let document = local.document();
     let mut findings = find(document, Layer::Local, dynamic);
     if let Some(Value::Object(dcs)) = at(document, key!("bootstrap.dcs")) {
-        let prefixed = |finding: Finding| Finding { path: format!("bootstrap.dcs.{}", finding.path), ..finding };
+        let prefixed =
+            |finding: IneffectiveKey| IneffectiveKey { path: format!("bootstrap.dcs.{}", finding.path), ..finding };
         findings.extend(find(dcs, Layer::Dynamic, document).into_iter().map(prefixed));
     }
     warnings(findings, |path| local.location(path))
@@ -92,7 +93,7 @@ pub fn in_sections(local: &LocalConfig, sections: &[&str]) -> Vec<String> {
 pub fn misspelt_dcs_keys(local: &LocalConfig) -> Vec<String> {
     let is_of_dcs = |path: &str| path.split('.').next().is_some_and(|first| rows::DCS_SECTIONS.contains(&first));
     let mut findings = find(local.document(), Layer::Local, &Document::new());
-    findings.retain(|Finding { path, problem }| match problem {
+    findings.retain(|IneffectiveKey { path, problem }| match problem {
         Problem::UnknownKey(Some(Hint::Nearest(known))) if is_of_dcs(known) => true,
         Problem::UnknownKey(_) => is_of_dcs(path),
         Problem::Other(_) => false,
@@ -135,15 +136,18 @@ pub fn local_overrides(local: &LocalConfig, dynamic: &Document) -> Vec<String> {
     warnings(findings, |path| local.location(path))
 }
 
-fn warnings(findings: Vec<Finding>, place: impl Fn(&str) -> Option<Location>) -> Vec<String> {
+fn warnings(findings: Vec<IneffectiveKey>, place: impl Fn(&str) -> Option<Location>) -> Vec<String> {
     let is_cut = findings.len() > MAX_WARNINGS;
-    let error =
-        |Finding { path, problem }| ValidationError { location: place(&path), path, problem: problem.to_string() };
+    let error = |IneffectiveKey { path, problem }| ValidationError {
+        location: place(&path),
+        path,
+        problem: problem.to_string(),
+    };
     let lines = findings.into_iter().take(MAX_WARNINGS).map(error).map(|error| error.to_string());
     lines.chain(is_cut.then(|| format!("more than {MAX_WARNINGS} keys are ignored; the rest is not listed"))).collect()
 }
 
-fn find(document: &Document, layer: Layer, other_layer: &Document) -> Vec<Finding> {
+fn find(document: &Document, layer: Layer, other_layer: &Document) -> Vec<IneffectiveKey> {
     let lists = ["postgresql.create_replica_methods", "postgresql.create_replica_method"];
     let lists = lists.into_iter().chain(["standby_cluster.create_replica_methods"]);
     let names = lists.flat_map(|list| [texts(document, list), texts(other_layer, list)]).flatten().flatten();
@@ -161,7 +165,7 @@ struct Search<'d> {
     layer: Layer,
     /// The paths of the custom methods in use.
     methods: Vec<String>,
-    findings: Vec<Finding>,
+    findings: Vec<IneffectiveKey>,
 }
 
 fn rows_in(section: &str) -> impl Iterator<Item = &'static Row> {
@@ -279,7 +283,8 @@ impl Search<'_> {
         } else {
             let may_be_parameter = !is_local && ["", "postgresql"].contains(&section) && is_scalar(value);
             let hint = self.suggestion(section, key).or(may_be_parameter.then_some(Hint::Parameter));
-            self.findings.push(Finding { path: join(written, &redact::key(key)), problem: Problem::UnknownKey(hint) });
+            self.findings
+                .push(IneffectiveKey { path: join(written, &redact::key(key)), problem: Problem::UnknownKey(hint) });
         }
     }
 

@@ -15,7 +15,7 @@ const TIMEOUT: Duration = WATCH_TIMEOUT.saturating_add(Duration::from_secs(5));
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
-pub struct Watch {
+pub struct ClusterWatch {
     pub is_running: bool,
     /// `None` unless the last request has succeeded.
     version: Option<String>,
@@ -32,7 +32,7 @@ pub enum Answer {
     Failed,
 }
 
-impl Watch {
+impl ClusterWatch {
     pub fn is_established(&self) -> bool {
         self.version.is_some()
     }

@@ -1,9 +1,9 @@
-//! The `basic` manager: passes the decisions to a [`Keeper`], which changes the interface and announces the address.
+//! The `basic` manager: passes the decisions to an [`AddressKeeper`], which changes the interface and announces the address.
 
 use std::time::Duration;
 
 use tamada_model::{Announcements, VirtualIp};
-use tamada_vip::{Desired, Keeper, VipError};
+use tamada_vip::{AddressKeeper, Desired, VipError};
 use tokio::sync::watch;
 use tracing::warn;
 
@@ -15,7 +15,7 @@ use crate::settings::{BasicSettings, Vip};
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns only if the keeper's thread has ended.
-pub async fn manage(keeper: &Keeper, vip: &Vip, basic: &BasicSettings, mut verdicts: watch::Receiver<Verdict>) {
+pub async fn manage(keeper: &AddressKeeper, vip: &Vip, basic: &BasicSettings, mut verdicts: watch::Receiver<Verdict>) {
     let address = &basic.address;
     let mut log = StateLog::new(address.to_string(), address.interface());
     keeper.set_announcements(Announcements { count: vip.retries, pause: vip.retry_after });
@@ -52,7 +52,7 @@ pub async fn manage(keeper: &Keeper, vip: &Vip, basic: &BasicSettings, mut verdi
 }
 
 /// Removes the address. That it is already gone, with or without its interface, is no error.
-pub async fn release(keeper: &Keeper, address: &VirtualIp) -> Result<(), VipError> {
+pub async fn release(keeper: &AddressKeeper, address: &VirtualIp) -> Result<(), VipError> {
     if keeper.status().borrow().iter().any(|status| status.present) {
         StateLog::new(address.to_string(), address.interface()).removing();
     }
@@ -61,7 +61,7 @@ pub async fn release(keeper: &Keeper, address: &VirtualIp) -> Result<(), VipErro
         Ok(statuses) => statuses,
         // The keeper's thread may be what has failed.
         Err(_) => {
-            let keeper = Keeper::start().map_err(|error| VipError::System(error.to_string()))?;
+            let keeper = AddressKeeper::start().map_err(|error| VipError::System(error.to_string()))?;
             keeper.set(vec![(address.clone(), Desired::Release)]);
             keeper.settled(TIMEOUT).await?
         }

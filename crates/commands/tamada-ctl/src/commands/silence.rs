@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tamada_model::{Code, Wall, Watch};
+use tamada_model::{Code, Escalation, Wall};
 use tamada_wire::events::{Event, EventList, EventsDocument, Kind, Severity};
 use tamada_wire::time::ZonedTime;
 
@@ -68,7 +68,7 @@ fn kind(code: &str, prog: &str) -> Result<Kind, Failure> {
             format!("it is no code of `{prog} doctor`, and no kind of `{prog} events`{tip}")
         }
         Some(kind) if kind.canonical() == Kind::DatabasesLost => "a witness sends it, and knows no silences".to_owned(),
-        Some(Kind::Finding(code)) if code.watch() == Some(Watch::Note) => "a note is never sent".to_owned(),
+        Some(Kind::Finding(code)) if code.escalation() == Some(Escalation::Note) => "a note is never sent".to_owned(),
         Some(kind) if kind.usual_severity() > Severity::Info || kind == Kind::Switchover => return Ok(kind),
         Some(_) => "name the event that begins the condition".to_owned(),
     };

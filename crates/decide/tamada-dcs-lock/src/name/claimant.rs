@@ -48,12 +48,12 @@ pub enum Next<'c> {
         /// The key of an agent that has shown to be alive. The refusal is recorded in the `duplicates` key.
         refused_by: Option<&'c Member>,
     },
-    Claim(Claim),
+    Claim(NameClaim),
 }
 
 /// The name is free. It is this agent's if the write succeeds.
 #[derive(Clone, Debug)]
-pub struct Claim {
+pub struct NameClaim {
     pub write: KeyWrite,
     /// Another agent has lately had this name, and may have confirmed commits that this data lacks.
     pub may_be_outdated: bool,
@@ -104,7 +104,7 @@ impl Claimant {
             Some(found) => Member { agent: own.agent, api_url: own.api_url, conn_url: own.conn_url, ..found.clone() },
             None => own,
         };
-        Next::Claim(Claim {
+        Next::Claim(NameClaim {
             write: KeyWrite { replaces: found.map_or(record.agent, |found| found.agent), record },
             may_be_outdated: self.has_succeeded_another || was_refused,
             agent: self.agent,
@@ -119,7 +119,7 @@ impl Claimant {
     }
 }
 
-impl Claim {
+impl NameClaim {
     /// The write has succeeded.
     pub fn granted(mut self, now: Mono) -> Ownership {
         self.write.replaces = Some(self.agent);

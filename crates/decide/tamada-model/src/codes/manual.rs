@@ -1,6 +1,6 @@
 //! Generates the manual's tables of codes and events. Each follows a line `<!-- generated: NAME -->`.
 
-use super::{DOCTOR_ROWS, WHY_ROWS, Watch};
+use super::{DOCTOR_ROWS, Escalation, WHY_ROWS};
 use crate::{Code, EventKind, Severity, event_kind};
 
 fn table(name: &str) -> String {
@@ -8,13 +8,13 @@ fn table(name: &str) -> String {
     let (header, rows): (_, Vec<_>) = match name {
         "findings" => {
             let rows = DOCTOR_ROWS.iter().map(|(code, status, found)| {
-                let event = match code.watch().unwrap() {
-                    Watch::Note => "none".to_owned(),
-                    Watch::AtOnce => "at once".to_owned(),
-                    Watch::Lasting => "if it lasts".to_owned(),
-                    Watch::Unnamed => quoted(Some(EventKind::Finding(Code::RestrictedFinding))),
-                    Watch::Settled => "once settled".to_owned(),
-                    Watch::Event(kind) => quoted(Some(kind)),
+                let event = match code.escalation().unwrap() {
+                    Escalation::Note => "none".to_owned(),
+                    Escalation::AtOnce => "at once".to_owned(),
+                    Escalation::Lasting => "if it lasts".to_owned(),
+                    Escalation::Unnamed => quoted(Some(EventKind::Finding(Code::RestrictedFinding))),
+                    Escalation::Settled => "once settled".to_owned(),
+                    Escalation::Event(kind) => quoted(Some(kind)),
                 };
                 format!("`{code}` | {status} | {found} | {event}")
             });

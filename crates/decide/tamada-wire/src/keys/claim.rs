@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use tamada_model::{Claim, Claims, Initiator, LeavingNode, MemberName, Wall};
+use tamada_model::{Claims, CommandClaim, Initiator, LeavingNode, MemberName, Wall};
 
 use crate::adapters::{iso, or_absent};
 use crate::events::one_line;
@@ -58,7 +58,7 @@ pub fn parse_claims(value: &[u8]) -> Claims {
             id: u64::from_str_radix(&node_id, 16).ok()?,
         })
     };
-    let claim = |held: StoredClaim| Claim {
+    let claim = |held: StoredClaim| CommandClaim {
         id: held.id,
         command: one_line(&held.command),
         by: one_line(&held.by),
@@ -76,7 +76,7 @@ pub fn claims_json(claims: Claims) -> String {
         node: address,
         node_id: format!("{id:016x}"),
     };
-    let claim = |held: Claim| StoredClaim {
+    let claim = |held: CommandClaim| StoredClaim {
         id: held.id,
         command: held.command,
         by: held.by,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::BufMut as _;
 use tamada_dcs_backends::zookeeper::connection::{Broken, Connection};
-use tamada_dcs_backends::zookeeper::protocol::{EVENT_XID, PING_XID, Request, Watch};
+use tamada_dcs_backends::zookeeper::protocol::{EVENT_XID, NodeWatch, PING_XID, Request};
 use tamada_dcs_backends::zookeeper::sasl;
 use tamada_net::Stream;
 
@@ -35,9 +35,9 @@ async fn session(stream: Box<dyn Stream>, tag: u8) -> Option<()> {
         return matches!(sasl::log_in(&connection, "user:password").await, Err(Broken::LoginRefused(_))).then_some(());
     }
     let requests = [
-        Request::exists("/a", Watch::Once),
+        Request::exists("/a", NodeWatch::Once),
         Request::get("/a"),
-        Request::children("/a", Watch::No),
+        Request::children("/a", NodeWatch::No),
         Request::multi(&[Request::check("/a", 1), Request::delete("/a", 1)]),
     ];
     let replies = connection.exchange(Arc::from(requests)).await.ok()?;

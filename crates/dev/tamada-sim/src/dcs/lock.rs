@@ -9,7 +9,7 @@ use tamada_dcs_lock::{Access, LockOutcome, Next, Operation, Response, Updates as
 use tamada_model::{Cluster, LostLock, Mono, ShutdownPosition, WriteOutcome};
 
 use super::client::{Client, NextStep, WriteReply};
-use super::own_keys::{Claim, Leading, Updates};
+use super::own_keys::{Leading, Updates, WrittenLock};
 use super::request::{Attempt, EarlierAttempt, LeasedOp, Request, Step};
 
 impl Client {
@@ -22,7 +22,7 @@ impl Client {
     ) -> Request {
         let ttl = self.lease.usable(self.ttl).map_or(self.ttl, |_| self.ttl.min(self.granted_ttl()));
         let record = self.known.next_record(Some(ttl), sequence_floor(now)).into();
-        updates.claim = Some(Claim { record, started: now, ttl, reset: self.reset });
+        updates.claim = Some(WrittenLock { record, started: now, ttl, reset: self.reset });
         self.lock(begin(updates.values()), updates, now)
     }
 
@@ -117,7 +117,7 @@ impl Client {
                     self.own_keys.set_leading(Leading::Yes);
                     self.own_keys.remember(updates, written.revision);
                 }
-                if let Some(Claim { started, ttl, reset, .. }) = &updates.claim {
+                if let Some(WrittenLock { started, ttl, reset, .. }) = &updates.claim {
                     let until = *started + self.granted_ttl().min(*ttl);
                     self.known.on_granted(version(revision), until, *reset, written.now);
                 }

@@ -47,12 +47,12 @@ pub(super) struct Published {
 pub(super) struct Updates {
     status: Option<(Arc<Status>, Arc<str>)>,
     failsafe: Option<(Arc<Document>, Arc<str>)>,
-    pub claim: Option<Claim>,
+    pub claim: Option<WrittenLock>,
 }
 
 /// The record of one write of the lock, and what the client knew when it made it.
 #[derive(Clone, Debug)]
-pub(super) struct Claim {
+pub(super) struct WrittenLock {
     pub record: Arc<str>,
     pub started: Mono,
     pub ttl: Duration,

@@ -22,14 +22,14 @@ const STANDBY_SILENT_AFTER: Duration = Duration::from_millis(1400);
 #[derive(Debug, Default)]
 pub(super) struct Detectors {
     /// By the watching and the watched host.
-    watches: BTreeMap<(Host, Host), Watch>,
+    watches: BTreeMap<(Host, Host), PeerWatch>,
     /// The members that find every host silent, by the number of the fault. `None` stands for all members.
     pub false_alarms: BTreeMap<usize, Option<Host>>,
     is_scheduled: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Watch {
+struct PeerWatch {
     timeout: Duration,
     unanswered_since: Option<Moment>,
     is_silent: bool,
@@ -73,7 +73,7 @@ impl World {
             }
             let unanswered_since = (!self.answers(watcher, host)).then(|| before.unanswered_since.unwrap_or(self.now));
             let is_silent = is_alarmed || unanswered_since.is_some_and(|since| self.now.since(since) >= before.timeout);
-            self.detectors.watches.insert((watcher, host), Watch { unanswered_since, is_silent, ..before });
+            self.detectors.watches.insert((watcher, host), PeerWatch { unanswered_since, is_silent, ..before });
             changed.extend((is_silent != before.is_silent).then_some(watcher));
         }
         changed.into_iter().for_each(|watcher| self.report_silence(watcher));

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use tamada_dcs_lock::name::Claim;
+use tamada_dcs_lock::name::NameClaim;
 use tamada_model::{Removal, Roster};
 use tamada_wire::keys::{FAILOVER, ROSTER, roster_json};
 
@@ -64,7 +64,7 @@ impl World {
     }
 
     /// The host's agent has written the member key, with this claim if it is starting.
-    pub(super) fn track_name(&mut self, host: Host, claim: Option<&Claim>) {
+    pub(super) fn track_name(&mut self, host: Host, claim: Option<&NameClaim>) {
         let membership = &mut self.membership;
         let Some(twins) = membership.twins.filter(|twins| twins.other(host).is_some()) else { return };
         let is_clone = host == twins.clone;

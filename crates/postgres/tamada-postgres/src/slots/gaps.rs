@@ -76,7 +76,7 @@ impl fmt::Display for SlotGap {
 pub struct SlotIdentity(u64, Option<SystemTime>);
 
 #[derive(Default)]
-pub(super) struct Watch {
+pub(super) struct GapWatch {
     /// Set by the probe of a standby, and cleared when the watch of a promotion has begun.
     pub was_standby: bool,
     /// What the last other primary has published, if it had logical slots.
@@ -89,7 +89,7 @@ pub(super) struct Watch {
     gaps: Vec<SlotGap>,
 }
 
-impl Watch {
+impl GapWatch {
     fn observe(&mut self, status: &Status, is_own: bool) {
         // A member that has the lock and is not promoted yet publishes no timeline.
         let Some(timeline) = status.timeline else { return };
@@ -240,8 +240,8 @@ mod tests {
 
     #[test]
     fn a_consumer_is_compared_with_the_first_failover_that_it_has_not_passed() {
-        let mut watch = Watch::default();
-        let fork = |watch: &Watch, at: Option<u64>| watch.fork_for(at.map(Lsn::new), &forks()).map(Lsn::bytes);
+        let mut watch = GapWatch::default();
+        let fork = |watch: &GapWatch, at: Option<u64>| watch.fork_for(at.map(Lsn::new), &forks()).map(Lsn::bytes);
         assert_eq!([Some(50), Some(150), Some(900), None].map(|at| fork(&watch, at)), [100, 200, 200, 200].map(Some));
         watch.observe(&status(2, 190, true), false);
         assert_eq!(
@@ -257,7 +257,7 @@ mod tests {
 
     #[test]
     fn a_promotion_knows_the_slots_that_it_has_lost() {
-        let mut watch = Watch::default();
+        let mut watch = GapWatch::default();
         let (logical_slots, slots) = (vec!["here".into(), "lost".into()], [("lost".into(), Lsn::new(150))].into());
         watch.observe(&Status { logical_slots, slots, ..status(2, 190, false) }, false);
         watch.observe(&status(3, 210, false), true);

@@ -10,7 +10,7 @@ use tamada_model::{Live, Lsn, Mono, Probe, Role, Wait};
 use tamada_os::clock::mono;
 use tamada_process::activity::{Activity, Work};
 
-use super::{SAMPLE_INTERVAL, Watch, lock, with_programs};
+use super::{ProgressWatch, SAMPLE_INTERVAL, lock, with_programs};
 use crate::Postgres;
 use crate::configure::parameters::Parameters;
 use crate::inspect::monitor::is_conflict;
@@ -38,7 +38,7 @@ SELECT count(pg_catalog.pg_terminate_backend(session.pid))
             THEN session.xact_start < pg_catalog.now() - interval '1 s' OR session.backend_xmin IS NOT NULL END";
 
 pub(super) struct RecoveryProgress {
-    watch: Watch,
+    watch: ProgressWatch,
     /// The postmaster and its step.
     of: (i32, Wait),
     replayed: Option<Lsn>,

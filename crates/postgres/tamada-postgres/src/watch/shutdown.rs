@@ -13,7 +13,7 @@ use rustix::process::Signal;
 use tamada_model::{ControlState, Lsn, Wait};
 use tamada_process::activity::{Activity, Work};
 
-use super::{SAMPLE_INTERVAL, SAMPLE_TIMEOUT, Watch, describe, lock, with_programs};
+use super::{ProgressWatch, SAMPLE_INTERVAL, SAMPLE_TIMEOUT, describe, lock, with_programs};
 use crate::Postgres;
 use crate::inspect::control;
 use crate::process::postmaster::Postmaster;
@@ -34,7 +34,7 @@ struct Obstacle {
 }
 
 struct Stage {
-    watch: Watch,
+    watch: ProgressWatch,
     obstacle: Obstacle,
     reads: WalsenderReads,
 }

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 
 use tamada_dcs::kv::WatchOps;
 use tamada_dcs::notify::{ChangeSender, KeyEvent};
-use tamada_raft::{Change, ChangeKind, StoreError, Watch, WatchEnd};
+use tamada_raft::{Change, ChangeKind, KeyWatch, StoreError, WatchEnd};
 use tamada_wire::keys::RENEWAL;
 use tracing::debug;
 
@@ -46,7 +46,7 @@ impl Embedded {
         }
     }
 
-    async fn listen(&self, mut watch: Watch, sender: &ChangeSender) {
+    async fn listen(&self, mut watch: KeyWatch, sender: &ChangeSender) {
         loop {
             match watch.next().await {
                 Ok(changes) => {

@@ -20,7 +20,7 @@ pub enum Opened {
 
 /// A response body that arrives line by line. Dropping it closes the connection.
 pub struct Lines {
-    watch: Watch,
+    watch: WatchedEndpoint,
     started: Started,
     buffer: BytesMut,
     /// The length of the buffer's beginning that is known to have no newline.
@@ -28,7 +28,7 @@ pub struct Lines {
 }
 
 /// The endpoint that a watch waits for.
-struct Watch {
+struct WatchedEndpoint {
     client: Client,
     route: Route,
     failures: watch::Receiver<()>,
@@ -43,7 +43,7 @@ impl Client {
         deadline: Deadline,
         classify: impl Fn(&Response) -> Verdict,
     ) -> Result<Response, Error> {
-        let mut watch = Watch::new(self)?;
+        let mut watch = WatchedEndpoint::new(self)?;
         let (route, outstanding) = (watch.route.clone(), Outstanding::default());
         let response = watch.wait(deadline, self.attempt(&route, request, deadline, &outstanding)).await?;
         watch.check(response, deadline, classify).await
@@ -57,7 +57,7 @@ impl Client {
         deadline: Deadline,
         classify: impl Fn(&Response) -> Verdict,
     ) -> Result<Opened, Error> {
-        let mut watch = Watch::new(self)?;
+        let mut watch = WatchedEndpoint::new(self)?;
         let (route, outstanding) = (watch.route.clone(), Outstanding::default());
         let started = watch.wait(deadline, self.start(&route, request, deadline, &outstanding)).await?;
         if (200..300).contains(&started.head.status) {
@@ -98,7 +98,7 @@ impl Lines {
     }
 }
 
-impl Watch {
+impl WatchedEndpoint {
     fn new(client: &Client) -> Result<Self, Error> {
         let failures = client.failures();
         Ok(Self { client: client.clone(), route: client.current().map_err(read_error)?, failures })

@@ -9,7 +9,7 @@ use tamada_wire::keys::{CLUSTER_KEYS, INITIALIZE, MEMBERS};
 
 use crate::zookeeper::backend::ZooKeeper;
 use crate::zookeeper::call::Call;
-use crate::zookeeper::protocol::{ANY_VERSION, Lifetime, Node, Request, Watch};
+use crate::zookeeper::protocol::{ANY_VERSION, Lifetime, Node, NodeWatch, Request};
 use crate::zookeeper::session::Via;
 use crate::zookeeper::txn::{Txn, item, key_version};
 
@@ -46,12 +46,13 @@ impl KeyOps for ZooKeeper {
     async fn other_clusters(&self, deadline: Deadline) -> Result<Vec<String>, DcsError> {
         let mut call = Call::new(self, Via::Main, deadline);
         let (namespace, own) = self.base.rsplit_once('/').unwrap_or_default();
-        let listing = Request::children(if namespace.is_empty() { "/" } else { namespace }, Watch::No);
+        let listing = Request::children(if namespace.is_empty() { "/" } else { namespace }, NodeWatch::No);
         let (link, replies) = call.read([Request::sync(), listing]).await?;
         let mut names = replies[1].children()?;
         names.retain(|name| name != own);
         names.truncate(NAMESPACE_SEARCH_LIMIT.into());
-        let requests = names.iter().map(|name| Request::exists(&format!("{namespace}/{name}/{INITIALIZE}"), Watch::No));
+        let requests =
+            names.iter().map(|name| Request::exists(&format!("{namespace}/{name}/{INITIALIZE}"), NodeWatch::No));
         // A cluster whose ACL hides it is left out.
         let replies = call.exchange(&link, requests.collect()).await?.unwrap_or_default();
         let found = names.into_iter().zip(replies).filter(|(_, reply)| matches!(reply.stat(), Ok(Some(_))));
@@ -71,8 +72,10 @@ impl ZooKeeper {
             let keys: Vec<_> = CLUSTER_KEYS.into_iter().map(str::to_owned).chain(members).collect();
             let mut requests = vec![Request::quorum_sync()];
             requests.extend(keys.iter().map(|key| Request::get(&self.path(key))));
-            requests
-                .extend([Request::children(&self.path(MEMBERS), Watch::No), Request::exists(&self.base, Watch::No)]);
+            requests.extend([
+                Request::children(&self.path(MEMBERS), NodeWatch::No),
+                Request::exists(&self.base, NodeWatch::No),
+            ]);
             let (link, replies) = call.read(requests).await?;
             let (values, rest) = replies[1..].split_at(keys.len());
             let (moment, listed, base) = (values[0].zxid, rest[0].children()?, rest[1].stat()?);
@@ -95,7 +98,8 @@ impl ZooKeeper {
         // A running member can create a node between the listing and the transaction.
         let mut retries = 3;
         loop {
-            let (link, replies) = call.read([Request::quorum_sync(), Request::exists(&self.base, Watch::No)]).await?;
+            let (link, replies) =
+                call.read([Request::quorum_sync(), Request::exists(&self.base, NodeWatch::No)]).await?;
             if replies[1].stat()?.is_none() {
                 return Ok(WriteResult::Done(key_version(replies[1].zxid)));
             }
@@ -103,7 +107,7 @@ impl ZooKeeper {
             while listed < paths.len() {
                 let parents = paths[listed..].to_vec();
                 listed = paths.len();
-                let listings: Vec<_> = parents.iter().map(|path| Request::children(path, Watch::No)).collect();
+                let listings: Vec<_> = parents.iter().map(|path| Request::children(path, NodeWatch::No)).collect();
                 for (parent, reply) in parents.iter().zip(call.read(listings).await?.1) {
                     paths.extend(reply.children()?.iter().map(|child| format!("{parent}/{child}")));
                 }

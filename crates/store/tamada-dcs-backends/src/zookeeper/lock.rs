@@ -17,7 +17,7 @@ use tamada_wire::keys::{LEADER, RENEWAL, STATUS, member_key, parse_status, statu
 
 use crate::zookeeper::backend::ZooKeeper;
 use crate::zookeeper::call::Call;
-use crate::zookeeper::protocol::{Lifetime, Request, Watch};
+use crate::zookeeper::protocol::{Lifetime, NodeWatch, Request};
 use crate::zookeeper::session::Via;
 use crate::zookeeper::txn::{Txn, key_version};
 
@@ -135,7 +135,7 @@ impl ZooKeeper {
         let Some(lock) = txn.node(LEADER).map(|node| node.stat).filter(|lock| lock.version == 0) else { return Ok(()) };
         let (member, leader) = (self.path(&member_key(self.local.me())), self.path(LEADER));
         let (_, replies) =
-            call.read([Request::exists(&member, Watch::No), Request::exists(&leader, Watch::No)]).await?;
+            call.read([Request::exists(&member, NodeWatch::No), Request::exists(&leader, NodeWatch::No)]).await?;
         if replies[1].stat()? != Some(lock) {
             txn.invalidate();
         } else if let Some(member_key) = replies[0].stat()?.filter(|member_key| member_key.owner == lock.owner) {

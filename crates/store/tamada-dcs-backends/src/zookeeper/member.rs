@@ -11,7 +11,7 @@ use tamada_wire::keys::{LEADER, member_key};
 use crate::zookeeper::backend::ZooKeeper;
 use crate::zookeeper::call::Call;
 use crate::zookeeper::connection::Pings;
-use crate::zookeeper::protocol::{Lifetime, Request, Watch};
+use crate::zookeeper::protocol::{Lifetime, NodeWatch, Request};
 use crate::zookeeper::session::Via;
 use crate::zookeeper::txn::{Txn, key_version};
 
@@ -89,7 +89,7 @@ impl ZooKeeper {
 
     /// The member key stays in such a session until the lock has been taken over, because the takeover checks that key.
     async fn has_patronis_lock(&self, call: &mut Call<'_>, session: i64) -> Result<bool, DcsError> {
-        let (_, replies) = call.read([Request::exists(&self.path(LEADER), Watch::No)]).await?;
+        let (_, replies) = call.read([Request::exists(&self.path(LEADER), NodeWatch::No)]).await?;
         Ok(replies[0].stat()?.is_some_and(|lock| lock.version == 0 && lock.owner == session))
     }
 

@@ -136,7 +136,7 @@ pub fn connect_response(mut packet: Bytes) -> Result<Option<(Ticket, Duration)>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Watch {
+pub enum NodeWatch {
     No,
     /// The server sends one event at the next change.
     Once,
@@ -189,15 +189,15 @@ impl Request {
         Self::multi(&[])
     }
 
-    pub fn exists(path: &str, watch: Watch) -> Self {
+    pub fn exists(path: &str, watch: NodeWatch) -> Self {
         Self::read(EXISTS, path, watch)
     }
 
     pub fn get(path: &str) -> Self {
-        Self::read(GET_DATA, path, Watch::No)
+        Self::read(GET_DATA, path, NodeWatch::No)
     }
 
-    pub fn children(path: &str, watch: Watch) -> Self {
+    pub fn children(path: &str, watch: NodeWatch) -> Self {
         Self::read(GET_CHILDREN, path, watch)
     }
 
@@ -275,9 +275,9 @@ impl Request {
         request
     }
 
-    fn read(kind: i32, path: &str, watch: Watch) -> Self {
+    fn read(kind: i32, path: &str, watch: NodeWatch) -> Self {
         let mut request = Self::on(kind, path);
-        request.body.put_u8((watch == Watch::Once).into());
+        request.body.put_u8((watch == NodeWatch::Once).into());
         request
     }
 

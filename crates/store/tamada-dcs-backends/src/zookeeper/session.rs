@@ -23,7 +23,7 @@ use tracing::{debug, warn};
 use crate::zookeeper::backend::ZooKeeper;
 use crate::zookeeper::connection::{Broken, Connection, Pings};
 use crate::zookeeper::data_loss::{Evidence, Seen};
-use crate::zookeeper::protocol::{Code, Request, Ticket, Watch};
+use crate::zookeeper::protocol::{Code, NodeWatch, Request, Ticket};
 use crate::zookeeper::sasl;
 use crate::zookeeper::servers::{Peer, Server};
 
@@ -198,7 +198,7 @@ impl ZooKeeper {
         requests.push(Request::sync());
         // A server whose leader was deposed can lag without having lost anything. Only a quorum confirms a loss.
         for is_confirmation in [false, true] {
-            requests.push(Request::exists(&self.base, Watch::No));
+            requests.push(Request::exists(&self.base, NodeWatch::No));
             let replies = connection.exchange(requests.into()).await?;
             let reply = replies.last().ok_or(Broken::Eof)?;
             if replies.iter().any(|reply| reply.code.needs_new_connection()) {

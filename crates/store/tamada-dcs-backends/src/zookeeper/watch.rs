@@ -14,7 +14,7 @@ use tracing::debug;
 
 use crate::zookeeper::backend::ZooKeeper;
 use crate::zookeeper::call::Call;
-use crate::zookeeper::protocol::{Request, Watch};
+use crate::zookeeper::protocol::{NodeWatch, Request};
 use crate::zookeeper::session::Via;
 
 impl WatchOps for ZooKeeper {
@@ -53,8 +53,12 @@ impl ZooKeeper {
 
     /// Only `exists` can watch a node that is missing.
     fn watch_requests(&self, keys: &[&str]) -> Arc<[Request]> {
-        let children = keys.contains(&MEMBERS).then(|| Request::children(&self.path(MEMBERS), Watch::Once));
+        let children = keys.contains(&MEMBERS).then(|| Request::children(&self.path(MEMBERS), NodeWatch::Once));
         let renewal = (keys == [RENEWAL]).then(|| Request::get(&self.path(RENEWAL)));
-        keys.iter().map(|key| Request::exists(&self.path(key), Watch::Once)).chain(children).chain(renewal).collect()
+        keys.iter()
+            .map(|key| Request::exists(&self.path(key), NodeWatch::Once))
+            .chain(children)
+            .chain(renewal)
+            .collect()
     }
 }

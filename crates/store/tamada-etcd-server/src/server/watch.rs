@@ -13,7 +13,7 @@ use futures_util::stream::{self, Stream, StreamExt};
 use tamada_etcd_proto::{
     WatchCancelRequest, WatchCreateRequest, WatchEventKind, WatchFilter, WatchRequest, WatchRequestKind, WatchResponse,
 };
-use tamada_raft::{Changes, Keys, Watch, WatchEnd};
+use tamada_raft::{Changes, KeyWatch, Keys, WatchEnd};
 use tokio::task::coop::unconstrained;
 use tokio::time::{Interval, interval};
 use tokio_stream::StreamMap;
@@ -244,7 +244,7 @@ impl Watcher {
     }
 }
 
-fn into_stream(watch: Watch) -> ChangeStream {
+fn into_stream(watch: KeyWatch) -> ChangeStream {
     // The last item is the reason why the watch ended.
     Box::pin(stream::unfold(Some(watch), |watch| async move {
         let mut watch = watch?;

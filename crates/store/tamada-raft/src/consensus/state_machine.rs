@@ -16,7 +16,7 @@ use super::leases::{LeaseTimers, ReceiveTimes};
 use super::purge_gate::{PurgeGate, SnapshotAction};
 use super::watches::Watches;
 use super::{Batch, Entry, Membership, SnapshotMeta, StorageError, StoredMembership, TypeConfig, entry};
-use crate::client::Watch;
+use crate::client::KeyWatch;
 use crate::clock;
 use crate::codec::CodecError;
 use crate::disk::{Change, Disk};
@@ -102,7 +102,7 @@ impl StateMachine {
         (keyspace.revision(), keyspace.ranges(ranges))
     }
 
-    pub fn watch(&self, keys: Keys, from: Option<Revision>) -> Watch {
+    pub fn watch(&self, keys: Keys, from: Option<Revision>) -> KeyWatch {
         let State { keyspace, watches, .. } = &mut *self.locked();
         watches.begin(keyspace, keys, from)
     }

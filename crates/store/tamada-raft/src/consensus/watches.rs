@@ -5,7 +5,7 @@
 
 use tokio::sync::mpsc;
 
-use crate::client::{Changes, Watch, WatchEnd};
+use crate::client::{Changes, KeyWatch, WatchEnd};
 use crate::keyspace::Keyspace;
 use crate::{Change, Keys, Revision};
 
@@ -31,7 +31,7 @@ enum WatchState {
 
 impl Watches {
     /// Starts a watch. If `from` is given, the watch first receives the history since that revision.
-    pub(super) fn begin(&mut self, keyspace: &Keyspace, keys: Keys, from: Option<Revision>) -> Watch {
+    pub(super) fn begin(&mut self, keyspace: &Keyspace, keys: Keys, from: Option<Revision>) -> KeyWatch {
         // In a store without writes, nothing else drops the watches that were cancelled.
         self.0.retain(|watch| !watch.queue.is_closed());
         let start_revision = keyspace.revision();
@@ -47,7 +47,7 @@ impl Watches {
             }
             Err(compacted) => watch.end(WatchEnd::Compacted { oldest: compacted.oldest }),
         }
-        Watch { start_revision, changes }
+        KeyWatch { start_revision, changes }
     }
 
     /// Delivers the changes of one revision.

@@ -10,7 +10,7 @@ use tamada_model::{Cluster, Member, MemberName, State};
 use tamada_wire::backup_tasks::{BackupTasks, Task};
 use tamada_wire::events::{Event, Kind};
 
-use super::{Check, Finding, Input, Inspected, quiet};
+use super::{Check, DueEvent, Input, Inspected, quiet};
 
 /// It follows the `ttl` in which a key expires, and covers a restart of an agent or an election.
 const LOST: Duration = Duration::from_secs(10);
@@ -28,7 +28,7 @@ const STALL_ENDED: Duration = Duration::from_secs(20);
 const TURN: Duration = Duration::from_secs(5);
 
 /// Collects what differs from the list. This runs for every report, so a text is formatted only then.
-struct Findings<'a>(&'a Input<'a>, Vec<Finding>);
+struct Findings<'a>(&'a Input<'a>, Vec<DueEvent>);
 
 impl Findings<'_> {
     fn open(&self, kind: Kind, subject: Option<&str>) -> Vec<String> {
@@ -50,7 +50,7 @@ impl Findings<'_> {
     ) {
         if !self.0.list.open().any(|open| open.kind == kind && open.subject.as_deref() == subject && covers(open)) {
             let subject = subject.map(str::to_owned);
-            self.1.push(Finding { kind, subject, text: text.to_string(), ends: Vec::new(), delay });
+            self.1.push(DueEvent { kind, subject, text: text.to_string(), ends: Vec::new(), delay });
         }
     }
 
@@ -64,12 +64,12 @@ impl Findings<'_> {
             let list = self.0.list;
             let recurs = ends.last().and_then(|id| list.get(id)).is_some_and(|open| quiet::recurs(list, open));
             let delay = if recurs { MAINTENANCE } else { delay };
-            self.1.push(Finding { kind, subject: subject.map(str::to_owned), text: text.to_string(), ends, delay });
+            self.1.push(DueEvent { kind, subject: subject.map(str::to_owned), text: text.to_string(), ends, delay });
         }
     }
 }
 
-pub(super) fn of_this_member(input: &Input<'_>, inspected: &Inspected) -> Vec<Finding> {
+pub(super) fn of_this_member(input: &Input<'_>, inspected: &Inspected) -> Vec<DueEvent> {
     let (mut found, report) = (Findings(input, Vec::new()), input.report);
     let name = report.name.as_str();
     // An outage of the whole DCS is one event, not one for each member.
@@ -103,7 +103,7 @@ pub(super) fn of_cluster(
     cluster: &Cluster,
     redundancy: Option<&Redundancy>,
     is_built: bool,
-) -> Vec<Finding> {
+) -> Vec<DueEvent> {
     let mut found = Findings(input, Vec::new());
     if cluster.is_bootstrapping() || cluster.initialize.is_none() && input.report.system_id.is_none() {
         return found.1;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tamada_diagnose::doctor::{Outcome, Status};
 use tamada_diagnose::upgrade::interrupting;
-use tamada_model::{Cluster, Code, Member, Mono, State, Watch};
+use tamada_model::{Cluster, Code, Escalation, Member, Mono, State};
 use tamada_wire::backup_tasks::{BackupTasks, Task};
 use tamada_wire::events::{Event, FindingOrigin, Kind, Severity};
 
@@ -80,7 +80,7 @@ impl Tracker {
             let confirmations = if now.since(since) >= delay { confirmations + 1 } else { 0 };
             let needed = match to {
                 None => CHECKUPS_TO_END,
-                Some(_) if condition.code.watch() == Some(Watch::AtOnce) => 1,
+                Some(_) if condition.code.escalation() == Some(Escalation::AtOnce) => 1,
                 Some(severity) if is_loss(condition.code, severity) => 1,
                 Some(_) => CHECKUPS_TO_BEGIN,
             };
@@ -137,8 +137,8 @@ fn delay(
     to: Option<Severity>,
     open: Option<&Event>,
 ) -> Option<Duration> {
-    let (keys, watch) = (checkup.keys, condition.code.watch().unwrap_or(Watch::Lasting));
-    if watch == Watch::Settled && is_part_of_an_operation(keys, condition) {
+    let (keys, watch) = (checkup.keys, condition.code.escalation().unwrap_or(Escalation::Lasting));
+    if watch == Escalation::Settled && is_part_of_an_operation(keys, condition) {
         return None;
     }
     let waits = match (to, open) {
@@ -147,10 +147,10 @@ fn delay(
         (Some(to), Some(open)) => to < open.severity(),
         (_, None) if is_reported_otherwise(input, checkup, condition, watch) => return None,
         // The other event comes first, if its narrower rule applies.
-        (_, None) => matches!(watch, Watch::Event(_)),
+        (_, None) => matches!(watch, Escalation::Event(_)),
     };
     let is_changing = keys.running_leader().is_none() || keys.members.values().any(|member| is_busy(member));
-    Some(if waits || watch == Watch::Settled && is_changing { MAINTENANCE } else { Duration::ZERO })
+    Some(if waits || watch == Escalation::Settled && is_changing { MAINTENANCE } else { Duration::ZERO })
 }
 
 /// A recovery, an upgrade, a clone and a backup may take hours, and report their own failures.
@@ -185,8 +185,8 @@ fn is_down(outcome: &Outcome) -> bool {
     matches!(outcome.code, Some(Code::AgentUnreachable | Code::PostgresNotRunning | Code::Stalled | Code::NoLeader))
 }
 
-fn is_reported_otherwise(input: &Input<'_>, checkup: &Checkup<'_>, condition: &Condition, watch: Watch) -> bool {
-    if let Watch::Event(kind) = watch {
+fn is_reported_otherwise(input: &Input<'_>, checkup: &Checkup<'_>, condition: &Condition, watch: Escalation) -> bool {
+    if let Escalation::Event(kind) = watch {
         return Kind::parse(condition.code.text()) == Some(kind) || input.list.open().any(|event| event.kind == kind);
     }
     let explains = |outcome: &Outcome| {

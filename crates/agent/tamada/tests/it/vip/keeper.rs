@@ -5,7 +5,7 @@ use std::net::{IpAddr, TcpListener, TcpStream};
 use std::time::Duration;
 
 use tamada_model::VirtualIp;
-use tamada_vip::{Connections, Desired, Keeper, Status, VipError};
+use tamada_vip::{AddressKeeper, Connections, Desired, Status, VipError};
 
 use super::owners::ip_output;
 use crate::cluster::{LIMIT, wait};
@@ -15,7 +15,7 @@ use crate::testbed::namespaces::with_machines;
 
 const OWN: Desired = Desired::Own { until: None };
 
-fn apply(machine: &Machine, keeper: &Keeper, address: &str, interface: &str, desired: Desired) -> Status {
+fn apply(machine: &Machine, keeper: &AddressKeeper, address: &str, interface: &str, desired: Desired) -> Status {
     keeper.set(vec![(VirtualIp::parse(address, interface).unwrap(), desired)]);
     let keeper = keeper.clone();
     machine.block_on(async move { keeper.settled(LIMIT).await }).unwrap().pop().unwrap()
@@ -27,7 +27,7 @@ fn a_neighbour_is_refused_by_the_former_owner_and_learns_the_new_one() {
         let testbed = Testbed::separate_machines(3);
         let [old, new, client] = [0, 1, 2].map(|host| testbed.machine(host));
         client.ip("address add fd00::3/64 dev net nodad");
-        let [old_keeper, new_keeper] = [old, new].map(|machine| machine.run(Keeper::start).unwrap());
+        let [old_keeper, new_keeper] = [old, new].map(|machine| machine.run(AddressKeeper::start).unwrap());
         for address in ["10.0.0.100/24", "fd00::100/64"] {
             let ip: IpAddr = address.split_once('/').unwrap().0.parse().unwrap();
             let connect = || client.run_blocking(move || TcpStream::connect_timeout(&(ip, 9).into(), LIMIT).map(drop));
@@ -54,7 +54,7 @@ fn a_connection_that_is_closed_after_the_removal_is_reset_by_the_next_owner() {
     with_machines(|| {
         let testbed = Testbed::separate_machines(3);
         let [old, new, client] = [0, 1, 2].map(|host| testbed.machine(host));
-        let [old_keeper, new_keeper] = [old, new].map(|machine| machine.run(Keeper::start).unwrap());
+        let [old_keeper, new_keeper] = [old, new].map(|machine| machine.run(AddressKeeper::start).unwrap());
         let (address, ip) = ("10.0.0.100/24", IpAddr::from([10, 0, 0, 100]));
         let (former, next) = (Connections::new(ip), Connections::new(ip));
         let release = || {
@@ -86,7 +86,7 @@ fn a_connection_that_is_closed_after_the_removal_is_reset_by_the_next_owner() {
 fn the_keeper_repairs_its_address_and_harms_no_other() {
     with_machines(|| {
         let host = Machine::isolated().unwrap();
-        let keeper = host.run(Keeper::start).unwrap();
+        let keeper = host.run(AddressKeeper::start).unwrap();
         let addresses = || ip_output(&host, "-oneline address show dev net");
         let until_listed = |what: &str, listed| wait(what, || (addresses().contains(what) == listed).then_some(()));
         let missing = apply(&host, &keeper, "10.0.0.100/24", "net", OWN).error;
@@ -125,7 +125,7 @@ fn the_hosts_own_connections_do_not_start_from_a_virtual_ip() {
         let host = host_with_link();
         // Two keepers, as with two clusters on one host.
         let vips = ["10.0.0.100/24", "10.0.0.101/24"];
-        let keepers = vips.map(|_| host.run(Keeper::start).unwrap());
+        let keepers = vips.map(|_| host.run(AddressKeeper::start).unwrap());
         let has_vips = || vips.iter().all(|vip| ip_output(&host, "-oneline address show dev net").contains(vip));
         for (vip, keeper) in vips.iter().zip(&keepers) {
             apply(&host, keeper, vip, "net", OWN);
@@ -163,7 +163,8 @@ fn a_pause_leaves_the_hosts_ipv6_route_alone() {
         for own in ["fd00::1/64", "fd00::1/128"] {
             let host = host_with_link();
             host.ip(format!("address add {own} dev net nodad noprefixroute\n route add fd00::/64 dev net metric 100"));
-            let (keeper, routes) = (host.run(Keeper::start).unwrap(), || ip_output(&host, "-6 route show fd00::/64"));
+            let (keeper, routes) =
+                (host.run(AddressKeeper::start).unwrap(), || ip_output(&host, "-6 route show fd00::/64"));
             let before = routes();
             for desired in [leased(), OWN, leased(), OWN, leased(), OWN, Desired::Release] {
                 assert_eq!(apply(&host, &keeper, "fd00::100/64", "net", desired).error, None);
@@ -173,7 +174,7 @@ fn a_pause_leaves_the_hosts_ipv6_route_alone() {
 
         // In a subnet that has only virtual IPs, one of them keeps the route.
         let host = host_with_link();
-        let keepers = ["fd00::100/64", "fd00::101/64"].map(|vip| (vip, host.run(Keeper::start).unwrap()));
+        let keepers = ["fd00::100/64", "fd00::101/64"].map(|vip| (vip, host.run(AddressKeeper::start).unwrap()));
         for desired in [leased(), OWN, leased()] {
             keepers.iter().for_each(|(vip, keeper)| drop(apply(&host, keeper, vip, "net", desired)));
             assert_eq!(ip_output(&host, "-oneline address show dev net").matches("noprefixroute").count(), 1);

@@ -97,7 +97,7 @@ fn own_warning(input: &Input<'_>, member: &MemberFacts, findings: &mut Findings)
         |why: &&MemberWhy| [Severity::Warning, Severity::Fatal].map(Severity::text).contains(&&*why.severity);
     let Some(why) = member.why.as_ref().filter(is_problem) else { return };
     // The check for `step-stalled` sees only the agent's own steps, and not replay.
-    let has_check = why.code.known().is_some_and(|code| code != Code::StepStalled && code.watch().is_some());
+    let has_check = why.code.known().is_some_and(|code| code != Code::StepStalled && code.escalation().is_some());
     if findings.has_any_on(name) || has_check || keeps_agent_out(member) {
         return;
     }

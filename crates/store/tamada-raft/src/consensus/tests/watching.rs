@@ -7,7 +7,7 @@ use super::super::{Batch, Entry, StateMachine, open};
 use super::cluster::put;
 use crate::disk::Disk;
 use crate::disk::testing::Scratch;
-use crate::{Changes, Keys, Watch, WatchEnd};
+use crate::{Changes, KeyWatch, Keys, WatchEnd};
 
 fn machine() -> (Scratch, StateMachine) {
     let scratch = Scratch::new();
@@ -22,7 +22,7 @@ async fn write(machine: &mut StateMachine, index: u64, key: &str) {
     machine.apply([Entry { log_id, payload }]).await.unwrap();
 }
 
-fn drain(watching: &mut Watch) -> Vec<Result<u64, WatchEnd>> {
+fn drain(watching: &mut KeyWatch) -> Vec<Result<u64, WatchEnd>> {
     let mut received = Vec::new();
     while let Ok(item) = watching.changes.try_recv() {
         received.push(item.map(|Changes { revision, .. }| revision));

@@ -1,7 +1,7 @@
 //! Findings of `doctor`, silences, and conditions that recur.
 
 use tamada_diagnose::doctor::{Outcome, Status};
-use tamada_model::{Code, Watch};
+use tamada_model::{Code, Escalation};
 
 use super::super::findings::{Checkup, Tracker};
 use super::*;
@@ -61,7 +61,7 @@ fn sent(code: Code, members: &str, results: &str) -> String {
 #[test]
 fn every_warning_gets_an_event_and_an_end() {
     for code in Code::findings() {
-        let is_detected_sooner = Kind::parse(code.text()).map(Watch::Event) == code.watch();
+        let is_detected_sooner = Kind::parse(code.text()).map(Escalation::Event) == code.escalation();
         let sent = sent(code, "a b", &("w".repeat(50) + "....")).replace('.', "");
         assert_eq!(sent, if is_detected_sooner { "" } else { "we" }, "{code}");
     }

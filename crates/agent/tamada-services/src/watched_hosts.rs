@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tamada_dcs::Dcs;
 use tamada_model::{MemberName, WatchedHost};
-use tamada_net::silence::{Host, HostWatch, Liveness};
+use tamada_net::liveness::{Host, HostWatch, Liveness};
 use tamada_process::runner::Runner;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
