@@ -46,7 +46,7 @@ fn main() -> ExitCode {
         (_, Some("vip")) => tamada_vip_manager::main(&rest(), &format!("{name} vip")),
         (_, Some("ctl")) => tamada_ctl::main(rest(), &format!("{name} ctl")),
         (_, Some("run")) => start(Program::Agent, rest(), &name),
-        (_, Some("init")) => tamada_init::main(rest()),
+        (_, Some("init")) => tamada_init::main(rest(), &tamada_ctl::MigratedCluster),
         (_, Some("free-space")) => free_space::run(rest()),
         (_, Some("demo")) => tamada_demo::main(rest()),
         (_, Some("voter")) => start(Program::Voter, rest(), &name),

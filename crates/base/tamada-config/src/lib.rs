@@ -21,6 +21,7 @@ mod last_valid;
 mod layers;
 mod legacy;
 mod local;
+pub mod migration;
 mod nearest;
 mod path;
 pub mod pooler;
@@ -67,3 +68,6 @@ pub use restart_only::StartValues;
 pub use sample::{sample, write_sample};
 pub use secret_files::{CREDENTIALS_DIRECTORY, SecretReader};
 pub use validate::{Problem, validate};
+
+/// `tamada init install` puts this file on an application host, where a member has its configuration.
+pub const APPLICATION_FILE: &str = "application.json";

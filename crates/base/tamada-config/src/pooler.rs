@@ -15,6 +15,13 @@ use crate::redact;
 use crate::rows::key;
 use crate::secrets::derive_password;
 
+/// What goes wrong without an error, and no setting of PgBouncer prevents.
+pub const CAUTION: &str = "\
+Caution: connect only those programs to the pooler that are fit for PgBouncer's transaction mode.
+* PHP's PDO reports commits that are rolled back, unless PDO::PGSQL_ATTR_DISABLE_PREPARES is true.
+* A session's SET, LISTEN, advisory locks and temporary tables do not outlast a transaction. Use SET LOCAL or ALTER ROLE.
+* Run migrations, pg_dump, pg_restore and other tools on the router's port.";
+
 /// The key of the dynamic configuration.
 pub const POOLERS: &str = key!("poolers");
 /// The user of the admin console. It hides a role of that name from the pooler's clients.

@@ -4,13 +4,11 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use tamada_config::Environment;
+use tamada_config::{APPLICATION_FILE, Environment};
 
 /// Where `tamada init install` puts the configuration of a member and of a witness, and where the manual of release
 /// 0.1.0 put it.
 const INSTALLED: [&str; 3] = ["/etc/tamada/tamada.yml", "/etc/tamada/witness.yml", "/etc/tamada.yml"];
-/// `tamada init install` puts this file on an application host, where a member has its configuration.
-pub const APPLICATION_FILE: &str = "application.json";
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Env {

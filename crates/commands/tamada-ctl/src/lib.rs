@@ -33,10 +33,9 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 pub use cli::{definition, parse};
-pub use commands::hba::migrate::{Migration, MigrationRefused};
-pub use commands::pooler::CAUTION as POOLER_CAUTION;
+pub use commands::hba::migrate::MigratedCluster;
 pub use console::Console;
-pub use env::{APPLICATION_FILE, Env};
+pub use env::Env;
 
 use cli::Invocation;
 use context::{ChildHasTerminal, Context};

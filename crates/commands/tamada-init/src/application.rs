@@ -17,7 +17,7 @@ use crate::record::Record;
 use crate::render::{CA_CERTIFICATE, CONFIG_DIR, REST_PORT};
 
 /// Holds the [`Application`]. It marks a directory, generated or installed, as that of an application host.
-pub use tamada_ctl::APPLICATION_FILE;
+pub use tamada_config::APPLICATION_FILE;
 pub const ROUTER_FILE: &str = "router.yml";
 pub const ROUTER_DATA_DIR: &str = "/var/lib/tamada/router";
 

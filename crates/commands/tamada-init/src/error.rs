@@ -35,7 +35,7 @@ pub enum Error {
     #[error("{} is not {expected}", path.display())]
     Unexpected { path: PathBuf, expected: &'static str },
     #[error(transparent)]
-    Migration(#[from] tamada_ctl::MigrationRefused),
+    Migration(#[from] tamada_config::migration::MigrationRefused),
     #[error("cannot edit {key} in {}\nHint: write its section with one key on each line, and without YAML anchors.", path.display())]
     Layout { path: PathBuf, key: &'static str },
     #[error("cannot generate a key or a certificate: {0}")]

@@ -39,6 +39,7 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::ArgMatches;
+use tamada_config::migration::RunningCluster;
 use tamada_model::printable;
 
 pub use adopt::Takeover;
@@ -49,7 +50,7 @@ pub use error::Error;
 use script::Script;
 
 /// Runs the command. `arguments` are those after `tamada init`.
-pub fn main(arguments: Vec<OsString>) -> ExitCode {
+pub fn main(arguments: Vec<OsString>, cluster: &dyn RunningCluster) -> ExitCode {
     let mut script = Script { is_json: cli::asks_for_json(&arguments), ..Script::default() };
     let matches = match definition().no_binary_name(true).bin_name("tamada init").try_get_matches_from(arguments) {
         Ok(matches) => matches,
@@ -61,7 +62,7 @@ pub fn main(arguments: Vec<OsString>) -> ExitCode {
         }
     };
     script.is_strict = cli::is_strict(&matches);
-    match run(&matches, &mut script) {
+    match run(&matches, cluster, &mut script) {
         Ok(report) => {
             script.report(&report);
             script.finish(None);
@@ -76,7 +77,7 @@ pub fn main(arguments: Vec<OsString>) -> ExitCode {
 }
 
 /// Returns the report for the operator.
-fn run(matches: &ArgMatches, script: &mut Script) -> Result<String, Error> {
+fn run(matches: &ArgMatches, cluster: &dyn RunningCluster, script: &mut Script) -> Result<String, Error> {
     match matches.subcommand() {
         Some((cli::INSTALL, matches)) => install::run(&cli::install_options(matches), script),
         Some((cli::UNINSTALL, matches)) => install::uninstall(&cli::config_dir(matches), script),
@@ -85,7 +86,7 @@ fn run(matches: &ArgMatches, script: &mut Script) -> Result<String, Error> {
         Some((cli::REPLACE, matches)) => change::replace(&cli::directory(matches), cli::replacement(matches), script),
         Some((cli::FORGET, matches)) => change::forget(&cli::directory(matches), cli::forgotten(matches), script),
         Some((cli::SHOW, matches)) => show::run(&cli::directory(matches), script),
-        Some((cli::MIGRATE, matches)) => migrate::run(&cli::migrate_options(matches), script),
+        Some((cli::MIGRATE, matches)) => migrate::run(&cli::migrate_options(matches), cluster, script),
         Some((cli::RENEW, matches)) => {
             renew::run(&cli::directory(matches), cli::renewal(matches), cli::output(matches), script)
         }

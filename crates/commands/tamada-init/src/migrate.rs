@@ -7,8 +7,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
+use tamada_config::migration::{Migration, RunningCluster};
 use tamada_config::{format_errors, rows, yaml};
-use tamada_ctl::Migration;
 use tamada_model::document::scalar_text;
 use tamada_model::{Document, MemberName};
 use tamada_os::privilege::{act_as, postgres_in_control_of};
@@ -39,7 +39,7 @@ struct HostFile {
     changes: Vec<String>,
 }
 
-pub fn run(options: &MigrateOptions, script: &mut Script) -> Result<String, Error> {
+pub fn run(options: &MigrateOptions, cluster: &dyn RunningCluster, script: &mut Script) -> Result<String, Error> {
     let [member, witness] = [MEMBER_FILE, WITNESS_FILE].map(|name| Path::new(&options.config_dir).join(name));
     let is_witness = witness.exists() && !member.exists();
     let path = if is_witness { &witness } else { &member };
@@ -62,7 +62,7 @@ pub fn run(options: &MigrateOptions, script: &mut Script) -> Result<String, Erro
     if is_foreign && (settings.is_object() || !steps.is_empty()) {
         return Ok(format!("No file from `tamada init` is in {}, so there is none to migrate.", options.config_dir));
     }
-    act_as(account, || migrate_file(&real, is_witness, options, script)).map_err(Error::LowerPrivileges)?
+    act_as(account, || migrate_file(&real, is_witness, options, cluster, script)).map_err(Error::LowerPrivileges)?
 }
 
 /// The name in the first comment of a file from `tamada init`.
@@ -70,7 +70,13 @@ fn host_in_header(text: &str) -> Option<&str> {
     text.lines().find_map(|line| Some(line.strip_prefix("# Host ")?.split_once(" of the cluster ")?.0))
 }
 
-fn migrate_file(path: &Path, is_witness: bool, options: &MigrateOptions, script: &mut Script) -> Result<String, Error> {
+fn migrate_file(
+    path: &Path,
+    is_witness: bool,
+    options: &MigrateOptions,
+    cluster: &dyn RunningCluster,
+    script: &mut Script,
+) -> Result<String, Error> {
     let mut file = HostFile::open(path)?;
     file.add_secrets(is_witness)?;
     file.add_store_settings()?;
@@ -84,7 +90,7 @@ fn migrate_file(path: &Path, is_witness: bool, options: &MigrateOptions, script:
         backup: file.backup_settings().0,
     });
     if let Some(migration) = &migration {
-        migration.check()?.map_or(Ok(()), |rules| file.move_rules(&rules))?;
+        cluster.check(migration)?.map_or(Ok(()), |rules| file.move_rules(&rules))?;
         file.move_backup()?;
     }
     file.validate(is_witness)?;
@@ -94,10 +100,10 @@ fn migrate_file(path: &Path, is_witness: bool, options: &MigrateOptions, script:
         let plan = format!("Nothing was changed. These are the steps for {}:{changes}", path.display());
         return Ok(if changes.is_empty() { up_to_date } else { plan });
     }
-    migration.iter().try_for_each(Migration::share)?;
+    migration.iter().try_for_each(|host| cluster.share(host))?;
     script.has_changed |= !changes.is_empty();
     let copy = (!changes.is_empty()).then(|| file.replace()).transpose()?;
-    migration.iter().try_for_each(Migration::reload)?;
+    migration.iter().try_for_each(|host| cluster.reload(host))?;
     Ok(copy.map_or(up_to_date, |copy| {
         let (path, copy) = (path.display(), copy.display());
         format!("Migrated {path} in these steps:{changes}\nThe old file is {copy}. Run this command on every host.")

@@ -28,12 +28,6 @@ use crate::selection::join_names;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(6);
 /// For the members to read the change, and for the leader to apply it.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
-/// What goes wrong without an error, and no setting of PgBouncer prevents.
-pub const CAUTION: &str = "\
-Caution: connect only those programs to the pooler that are fit for PgBouncer's transaction mode.
-* PHP's PDO reports commits that are rolled back, unless PDO::PGSQL_ATTR_DISABLE_PREPARES is true.
-* A session's SET, LISTEN, advisory locks and temporary tables do not outlast a transaction. Use SET LOCAL or ALTER ROLE.
-* Run migrations, pg_dump, pg_restore and other tools on the router's port.";
 
 pub async fn add(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let Some((name, address)) = args.text(POOLER).and_then(|text| text.split_once('=')) else {
@@ -53,7 +47,7 @@ pub async fn add(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         }
     })
     .await?;
-    ctx.console.print_error(CAUTION);
+    ctx.console.print_error(tamada_config::pooler::CAUTION);
     ctx.console.print(format_args!("The pooler {name} at {address} is registered."));
     let (_, reports) = await_reports(ctx, &named, |_, reports| reports.obstacles(&new).is_empty()).await?;
     reports.warn(ctx, "it may not pause the pooler as the leader");

@@ -220,7 +220,7 @@ fn next_steps(application: &Application, router: &Document, pooler_port: Option<
          sudo tamadactl pooler add {}",
         registration(application, port)
     );
-    vec![registration, settings, format!("\n{}", tamada_ctl::POOLER_CAUTION)]
+    vec![registration, settings, format!("\n{}", tamada_config::pooler::CAUTION)]
 }
 
 /// Why the host must be taken out first. A running service keeps its port, and a pooler's files have its name.
