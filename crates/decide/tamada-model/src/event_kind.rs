@@ -1,7 +1,7 @@
 //! The kinds of events. A released kind keeps its text and its severity.
 //!
-//! A row has the severity, the kind that usually ends it, and for the manual, when it is recorded. A finding of
-//! `doctor` needs no row.
+//! A row has the severity, and the kind that usually ends it. `docs/operate/events.md` says when it is recorded. A finding
+//! of `doctor` needs no row.
 
 use std::fmt;
 
@@ -29,7 +29,7 @@ impl EventSeverity {
 const ENDED: &str = "-ended";
 
 macro_rules! kinds {
-    ($($variant:ident $text:literal ($severity:ident $(until $end:ident)? $(, $recorded:literal)?),)*) => {
+    ($($variant:ident $text:literal ($severity:ident $(until $end:ident)?),)*) => {
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
         pub enum EventKind {
             $($variant,)*
@@ -78,7 +78,7 @@ macro_rules! kinds {
         }
 
         #[cfg(test)]
-        pub(crate) const ROWS: &[(EventKind, &str)] = &[$($((EventKind::$variant, $recorded),)?)*];
+        pub(crate) const KINDS: &[EventKind] = &[$(EventKind::$variant,)*];
     };
 }
 
@@ -96,90 +96,61 @@ impl EventKind {
 }
 
 kinds! {
-    Failover "failover" (Critical, "when the new leader runs"),
-    FailoverLoss "failover-loss" (Warning, "when the former leader returns, and the loss of the failover is known"),
-    Switchover "switchover" (Info, "when the new leader runs"),
-    NoLeader "no-leader" (Critical until LeaderBack, "after `loop_wait` + 10 s"),
+    Failover "failover" (Critical),
+    FailoverLoss "failover-loss" (Warning),
+    Switchover "switchover" (Info),
+    NoLeader "no-leader" (Critical until LeaderBack),
     LeaderBack "leader-back" (Info),
-    LeaderInterrupted "leader-interrupted" (Warning,
-        "when the same leader runs again after a shorter outage, except for `tamadactl restart`, a pause, a recovery \
-         or an upgrade"),
-    DatabasesLost "databases-lost" (Critical until DatabasesBack, "[by a witness](#from-a-witness), after 15 to 20 s"),
+    LeaderInterrupted "leader-interrupted" (Warning),
+    DatabasesLost "databases-lost" (Critical until DatabasesBack),
     DatabasesBack "databases-back" (Info),
-    MemberLost "member-lost" (Warning until MemberBack,
-        "10 s after its member key has expired; it ends when the member streams or leads again, or 2 min after its \
-         agent has returned, with a text that says so"),
+    MemberLost "member-lost" (Warning until MemberBack),
     MemberBack "member-back" (Info),
-    MemberRemoved "member-removed" (Info, "after `tamadactl member remove`; it ends that member's conditions"),
-    FailoverImpossible "failover-impossible" (Warning until FailoverPossible,
-        "by [`doctor`'s](doctor.md) rule, after 30 s"),
+    MemberRemoved "member-removed" (Info),
+    FailoverImpossible "failover-impossible" (Warning until FailoverPossible),
     FailoverPossible "failover-possible" (Info),
-    CommittingAlone "committing-alone" (Warning until SyncStandbyBack,
-        "at once, when a leader commits without a standby in synchronous mode"),
+    CommittingAlone "committing-alone" (Warning until SyncStandbyBack),
     SyncStandbyBack "sync-standby-back" (Info),
-    SynchronousOff "synchronous-off" (Warning, "when `synchronous_mode` is turned off"),
-    Stall "stall" (Critical until StallEnded,
-        "when a member is [stalled](stalls.md); it ends when PostgreSQL has run there without a stall for 20 s and \
-         twice `loop_wait`"),
+    SynchronousOff "synchronous-off" (Warning),
+    Stall "stall" (Critical until StallEnded),
     StallEnded "stall-ended" (Info),
-    ArchivingFails "archiving-fails" (Warning until ArchivingWorks,
-        "when a WAL file has waited for 75 s and the last attempt failed, or for 5 min"),
+    ArchivingFails "archiving-fails" (Warning until ArchivingWorks),
     ArchivingWorks "archiving-works" (Info),
-    BackupFails "backup-fails" (Warning until BackupWorks,
-        "when a [backup or the expiry](backup-schedule.md#when-a-task-fails) has failed; 30 s later if it is \
-         retried. The subject is the task."),
+    BackupFails "backup-fails" (Warning until BackupWorks),
     BackupWorks "backup-works" (Info),
-    VerificationFails "verification-fails" (Critical until VerificationWorks,
-        "like `backup-fails`, for `backups verify`"),
+    VerificationFails "verification-fails" (Critical until VerificationWorks),
     VerificationWorks "verification-works" (Info),
-    NotRestorable "not-restorable" (Critical until Restorable,
-        "when [the newest archived commit cannot be restored](backup-checks.md)"),
+    NotRestorable "not-restorable" (Critical until Restorable),
     Restorable "restorable" (Info),
-    BackupDamaged "backup-damaged" (Critical until BackupIntact,
-        "when the newest backup cannot be restored, or has damaged pages. The text names the cause or the files."),
+    BackupDamaged "backup-damaged" (Critical until BackupIntact),
     BackupIntact "backup-intact" (Info),
-    ExpiryHeld "expiry-held" (Warning until ExpiryResumed,
-        "when old backups are kept because of a damaged or foreign one, or a failed verification"),
+    ExpiryHeld "expiry-held" (Warning until ExpiryResumed),
     ExpiryResumed "expiry-resumed" (Info),
-    RepositoryFilling "repository-filling" (Critical until RepositoryRelieved,
-        "when no backup expires, and the repository has no room for two more full backups"),
+    RepositoryFilling "repository-filling" (Critical until RepositoryRelieved),
     RepositoryRelieved "repository-relieved" (Info),
-    StanzaConflict "stanza-conflict" (Critical until StanzaSettled,
-        "when [another cluster owns the stanza](disaster-recovery.md#if-the-original-still-runs)"),
+    StanzaConflict "stanza-conflict" (Critical until StanzaSettled),
     StanzaSettled "stanza-settled" (Info),
-    ForeignHistory "foreign-history" (Critical until ForeignHistoryGone,
-        "when [another cluster has written to the \
-         stanza](backup-checks.md#another-cluster-has-written-to-the-stanza), or a timeline ID was used twice"),
+    ForeignHistory "foreign-history" (Critical until ForeignHistoryGone),
     ForeignHistoryGone "foreign-history-gone" (Info),
-    CertificateExpiring "certificate-expiring" (Warning until CertificateRenewed,
-        "21 days before a member's first certificate expires; checked hourly"),
+    CertificateExpiring "certificate-expiring" (Warning until CertificateRenewed),
     CertificateRenewed "certificate-renewed" (Info),
-    SlotGap "slot-gap" (Critical until SlotDropped,
-        "when the consumer of a logical slot [may have missed commits](slots.md#when-a-consumer-has-missed-commits)"),
+    SlotGap "slot-gap" (Critical until SlotDropped),
     SlotDropped "slot-dropped" (Info),
-    SlotRecreated "slot-recreated" (Warning,
-        "when the leader replaces a permanent physical slot that [has lost its WAL](slots.md#when-a-slot-is-lost)"),
-    DcsLost "dcs-lost" (Critical until DcsBack,
-        "when a member has not read the DCS for `ttl` + 10 s; a replica waits a little longer"),
+    SlotRecreated "slot-recreated" (Warning),
+    DcsLost "dcs-lost" (Critical until DcsBack),
     DcsBack "dcs-back" (Info),
-    DcsNodeLost "dcs-node-lost" (Warning until DcsNodeBack,
-        "after 30 s without a witness, or another voter of the embedded store or etcd v3"),
+    DcsNodeLost "dcs-node-lost" (Warning until DcsNodeBack),
     DcsNodeBack "dcs-node-back" (Info),
-    RecoveryStarted "recovery-started" (Warning until RecoveryCompleted,
-        "when a [point-in-time recovery](point-in-time-recovery.md) begins"),
-    RecoveryFailed "recovery-failed" (Critical, "when its restore fails, or replay does not reach the target"),
-    RecoveryCompleted "recovery-completed" (Info,
-        "also after a bootstrap that has recovered from an archive. Its text has the time of the last commit that \
-         came back, unless the replayed WAL had none."),
-    RecoveryAborted "recovery-aborted" (Info, "after `pitr --abort`; it ends `recovery-started` too"),
-    UpgradeStarted "upgrade-started" (Warning until UpgradeCompleted,
-        "when a [major upgrade](major-upgrade.md) pauses writes"),
+    RecoveryStarted "recovery-started" (Warning until RecoveryCompleted),
+    RecoveryFailed "recovery-failed" (Critical),
+    RecoveryCompleted "recovery-completed" (Info),
+    RecoveryAborted "recovery-aborted" (Info),
+    UpgradeStarted "upgrade-started" (Warning until UpgradeCompleted),
     UpgradeCompleted "upgrade-completed" (Info),
-    UpgradeAborted "upgrade-aborted" (Warning,
-        "when the old version runs again instead; it ends `upgrade-started` too"),
-    UpgradeRolledBack "upgrade-rolled-back" (Warning, "when you return to the old version"),
-    UpgradeFinalized "upgrade-finalized" (Info, "when you keep the new version"),
-    Silenced "silenced" (Info until SilenceEnded, "when you [silence a code](#silence-a-code), which is the subject"),
+    UpgradeAborted "upgrade-aborted" (Warning),
+    UpgradeRolledBack "upgrade-rolled-back" (Warning),
+    UpgradeFinalized "upgrade-finalized" (Info),
+    Silenced "silenced" (Info until SilenceEnded),
     SilenceEnded "silence-ended" (Info),
-    Test "test" (Info, "never; `notify test` only sends it"),
+    Test "test" (Info),
 }

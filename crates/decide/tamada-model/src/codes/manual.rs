@@ -1,65 +1,74 @@
-//! Generates the manual's tables of codes and events. Each follows a line `<!-- generated: NAME -->`.
+//! Checks the manual's tables of codes and events. The pages are read at run time, so an edit of one rebuilds nothing.
 
-use super::{DOCTOR_ROWS, Escalation, WHY_ROWS};
-use crate::{Code, EventKind, Severity, event_kind};
+use std::collections::{BTreeMap, BTreeSet};
 
-fn table(name: &str) -> String {
-    let quoted = |kind: Option<EventKind>| kind.map(|kind| format!("`{kind}`")).unwrap_or_default();
-    let (header, rows): (_, Vec<_>) = match name {
-        "findings" => {
-            let rows = DOCTOR_ROWS.iter().map(|(code, status, found)| {
-                let event = match code.escalation().unwrap() {
-                    Escalation::Note => "none".to_owned(),
-                    Escalation::AtOnce => "at once".to_owned(),
-                    Escalation::Lasting => "if it lasts".to_owned(),
-                    Escalation::Unnamed => quoted(Some(EventKind::Finding(Code::RestrictedFinding))),
-                    Escalation::Settled => "once settled".to_owned(),
-                    Escalation::Event(kind) => quoted(Some(kind)),
-                };
-                format!("`{code}` | {status} | {found} | {event}")
-            });
-            let mut rows: Vec<_> = rows.collect();
-            rows.sort();
-            ("Code | Status | Found when | Event", rows)
-        }
-        "kinds" => {
-            let rows = event_kind::ROWS.iter().map(|(kind, recorded)| {
-                format!("`{kind}` | {} | {recorded} | {}", kind.usual_severity().text(), quoted(kind.end()))
-            });
-            ("Kind | Severity | Recorded | Ends with", rows.collect())
-        }
-        name => {
-            let rows = WHY_ROWS.iter().filter(|(_, table, _)| *table == name);
-            let has_advice = rows.clone().any(|(_, _, cells)| cells.len() > 1);
-            let rows = rows.map(|(code, _, cells)| {
-                let info = if has_advice && code.severity() == Severity::Info { "(`info`) " } else { "" };
-                format!("`{code}` | {info}{}", cells.join(" | "))
-            });
-            (if has_advice { "Code | Meaning | What to do" } else { "Code | Meaning" }, rows.collect())
-        }
-    };
-    format!("| {header} |\n|{}\n| {} |", "---|".repeat(header.split('|').count()), rows.join(" |\n| "))
+use super::Escalation;
+use crate::event_kind::KINDS;
+use crate::{Code, EventKind, Severity};
+
+const MARK: &str = "<!-- Checked against tamada-model. -->";
+
+/// The further cells of each row, by its code, of the tables that follow `MARK`.
+fn rows(page: &str) -> BTreeMap<String, Vec<String>> {
+    let text = std::fs::read_to_string(format!("{}/../../../docs/{page}", env!("CARGO_MANIFEST_DIR"))).unwrap();
+    let tables = text.split(MARK).skip(1).filter_map(|rest| rest.trim_start().split("\n\n").next());
+    let mut rows = BTreeMap::new();
+    for line in tables.flat_map(|table| table.lines().skip(2)) {
+        let mut cells = line.trim_matches('|').split(" | ").map(|cell| cell.trim().to_owned());
+        let code = cells.next().unwrap().replace('`', "");
+        assert!(rows.insert(code, cells.collect()).is_none(), "{page} repeats the code of {line}");
+    }
+    rows
+}
+
+fn quoted(kind: Option<EventKind>) -> String {
+    kind.map(|kind| format!("`{kind}`")).unwrap_or_default()
 }
 
 #[test]
-fn the_manual_has_the_generated_tables() {
-    let mut missing: Vec<_> = WHY_ROWS.iter().map(|(_, table, _)| *table).chain(["findings", "kinds"]).collect();
-    for page in ["troubleshoot/codes.md", "operate/doctor.md", "operate/events.md"] {
-        let path = format!("{}/../../../docs/{page}", env!("CARGO_MANIFEST_DIR"));
-        let stored = std::fs::read_to_string(&path).unwrap();
-        let (mut paragraphs, mut name) = (Vec::new(), None);
-        for paragraph in stored.trim_end().split("\n\n") {
-            paragraphs.push(name.map_or_else(|| paragraph.to_owned(), table));
-            name = paragraph.strip_prefix("<!-- generated: ").and_then(|rest| rest.strip_suffix(" -->"));
-            missing.retain(|table| Some(*table) != name);
-        }
-        let current = paragraphs.join("\n\n") + "\n";
-        match std::env::var_os("UPDATE_DOCS") {
-            Some(_) => std::fs::write(&path, current).unwrap(),
-            None => assert!(stored == current, "{page} is stale; run `UPDATE_DOCS=1 cargo test -p tamada-model`"),
+fn each_code_of_why_has_a_row() {
+    let mut rows = rows("troubleshoot/codes.md");
+    for code in Code::DIAGNOSES {
+        let cells = rows.remove(code.text()).unwrap_or_else(|| panic!("docs/troubleshoot/codes.md lacks {code}"));
+        // The tables without advice have only healthy states, or only steps.
+        if let [meaning, _advice] = &cells[..] {
+            assert_eq!(meaning.starts_with("(`info`) "), code.severity() == Severity::Info, "{code}");
         }
     }
-    assert_eq!(missing, [""; 0], "no page has these tables");
+    assert_eq!(rows, BTreeMap::new(), "these codes do not exist");
+}
+
+#[test]
+fn each_code_of_doctor_has_a_row_that_names_its_event() {
+    let mut rows = rows("operate/doctor.md");
+    for code in Code::findings() {
+        let event = match code.escalation().unwrap() {
+            Escalation::Note => "none".to_owned(),
+            Escalation::AtOnce => "at once".to_owned(),
+            Escalation::Lasting => "if it lasts".to_owned(),
+            Escalation::Unnamed => quoted(Some(EventKind::Finding(Code::RestrictedFinding))),
+            Escalation::Settled => "once settled".to_owned(),
+            Escalation::Event(kind) => quoted(Some(kind)),
+        };
+        let cells = rows.remove(code.text()).unwrap_or_else(|| panic!("docs/operate/doctor.md lacks {code}"));
+        assert_eq!(cells[2], event, "{code}");
+    }
+    assert_eq!(rows, BTreeMap::new(), "these codes do not exist");
+}
+
+#[test]
+fn each_event_has_a_row_or_ends_one() {
+    let mut rows = rows("operate/events.md");
+    let ends: BTreeSet<_> = KINDS.iter().filter_map(|kind| kind.end()).collect();
+    for kind in KINDS {
+        match rows.remove(&kind.to_string()) {
+            Some(cells) => {
+                assert_eq!([&cells[0], &cells[2]], [kind.usual_severity().text(), &quoted(kind.end())], "{kind}");
+            }
+            None => assert!(ends.contains(kind), "docs/operate/events.md lacks {kind}"),
+        }
+    }
+    assert_eq!(rows, BTreeMap::new(), "these kinds do not exist");
 }
 
 #[test]
