@@ -1,17 +1,26 @@
-//! Compares the dependencies in `cargo metadata` with the list of allowed ones, and with the architecture page: its
-//! picture of the layers and its crate table. A crate need not use all that it may.
+//! Compares the crates in `cargo metadata` with `xtask/dependencies.txt`, which declares the order of the folders and what
+//! each crate may use, and with their folders' tables. A crate need not use all that it may.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
 use serde_json::Value;
 
+use super::Violation;
 use super::tree::Tree;
-use super::{ARCHITECTURE, Violation};
 
 const ALLOWED: &str = "xtask/dependencies.txt";
+/// It uses no other crate, so the tests of any folder may use it.
+const TEST_HELPERS: &str = "tamada-testing";
+
+struct Declared<'t> {
+    folder: &'t str,
+    /// The folder's place in the list.
+    layer: usize,
+    may_use: Vec<&'t str>,
+}
 
 pub fn metadata(root: &Path) -> io::Result<Value> {
     let mut cargo = Command::new(env!("CARGO"));
@@ -24,37 +33,51 @@ pub fn metadata(root: &Path) -> io::Result<Value> {
 }
 
 pub fn check(tree: &Tree, metadata: &Value) -> Vec<Violation> {
-    let Some(page) = tree.text(ARCHITECTURE) else { return vec![Violation::about(ARCHITECTURE, "is missing")] };
-    let mut table: BTreeSet<&str> = page.lines().filter_map(table_row).collect();
-    let mut list: BTreeMap<&str, &str> =
-        tree.text(ALLOWED).unwrap_or_default().lines().filter_map(|line| line.split_once(':')).collect();
+    let crates = declared(tree.text(ALLOWED).unwrap_or_default());
+    let packages: Vec<&Value> = items(&metadata["packages"]).filter(|package| package["name"] != "xtask").collect();
     let mut violations = Vec::new();
-    for package in items(&metadata["packages"]) {
+    for package in &packages {
         let (name, manifest) = (text(&package["name"]), text(&package["manifest_path"]));
-        if !manifest.ends_with(&format!("/{name}/Cargo.toml")) {
-            violations.push(Violation::about(manifest, format!("the directory of {name} must have the same name")));
-        }
-        if !table.remove(name) {
-            violations.push(Violation::about(ARCHITECTURE, format!("the crate table has no row for {name}")));
+        let Some(Declared { folder, layer, may_use }) = crates.get(name) else {
+            violations.push(Violation::about(ALLOWED, format!("{name} is not declared")));
             continue;
+        };
+        if !manifest.ends_with(&format!("/crates/{folder}/{name}/Cargo.toml")) {
+            violations.push(Violation::about(manifest, format!("{name} belongs in crates/{folder}/{name}")));
         }
-        if depth(page, name).is_none() {
-            violations.push(Violation::about(ARCHITECTURE, format!("the picture of the layers lacks {name}")));
+        let readme = format!("crates/{folder}/README.md");
+        if !tree.text(&readme).is_some_and(|text| text.lines().any(|line| table_row(line) == Some(name))) {
+            violations.push(Violation::about(&readme, format!("the table has no row for {name}")));
         }
-        let allowed: Vec<&str> = list.remove(name).unwrap_or_default().split_whitespace().collect();
-        for used in allowed.iter().filter(|used| depth(page, used) < depth(page, name)) {
-            violations.push(Violation::about(ALLOWED, format!("{used} is not in the layer of {name} or below it")));
+        let is_below = |used: &str| used == TEST_HELPERS || crates.get(used).is_some_and(|used| used.layer <= *layer);
+        for used in may_use.iter().filter(|used| !is_below(used)) {
+            violations.push(Violation::about(ALLOWED, format!("{used} is not in the folder of {name} or before it")));
         }
         for dependency in items(&package["dependencies"]) {
-            let Some(reason) = forbidden(name, dependency, &allowed) else { continue };
+            let Some(reason) = forbidden(name, dependency, may_use) else { continue };
             let used = text(&dependency["name"]);
             violations.push(Violation::about(manifest, format!("{name} must not depend on {used}: {reason}")));
         }
     }
-    let unknown = |name| Violation::about(ARCHITECTURE, format!("the crate table lists {name}, which does not exist"));
-    violations.extend(table.iter().map(unknown));
-    violations.extend(list.keys().map(|name| Violation::about(ALLOWED, format!("{name} is not a documented crate"))));
+    let rows = tree.files("crates/", "/README.md");
+    let rows = rows.flat_map(|(path, text)| text.lines().filter_map(table_row).map(move |name| (path, name)));
+    let listed = rows.chain(crates.keys().map(|name| (ALLOWED, *name)));
+    let unknown = listed.filter(|(_, name)| packages.iter().all(|package| package["name"] != *name));
+    violations.extend(unknown.map(|(path, name)| Violation::about(path, format!("{name} does not exist"))));
     violations
+}
+
+/// Reads the lines `[folder]` and `crate: dependencies`.
+fn declared(list: &str) -> BTreeMap<&str, Declared<'_>> {
+    let (mut crates, mut folder, mut layer) = (BTreeMap::new(), "", 0);
+    for line in list.lines().filter(|line| !line.starts_with('#')) {
+        if let Some(next) = line.strip_prefix('[') {
+            (folder, layer) = (next.trim_end_matches(']'), layer + 1);
+        } else if let Some((name, used)) = line.split_once(':') {
+            crates.insert(name, Declared { folder, layer, may_use: used.split_whitespace().collect() });
+        }
+    }
+    crates
 }
 
 /// Why the crate `name` must not have this dependency, of any kind. A crate may depend on itself, to enable features
@@ -79,12 +102,6 @@ fn table_row(line: &str) -> Option<&str> {
     Some(line.strip_prefix("| `")?.split_once("` |")?.0).filter(|name| is_workspace_crate(name))
 }
 
-/// The crate's row in the picture, counted from the top.
-fn depth(page: &str, name: &str) -> Option<usize> {
-    let short = name.strip_prefix("tamada-").unwrap_or(name);
-    page.lines().filter(|line| line.starts_with('│')).position(|row| row.split(' ').any(|word| word == short))
-}
-
 fn items(array: &Value) -> impl Iterator<Item = &Value> {
     array.as_array().into_iter().flatten()
 }
@@ -99,15 +116,17 @@ mod tests {
 
     use super::*;
 
-    fn found(row: &str, directory: &str, name: &str, dependency: Value) -> Vec<String> {
-        let page = format!("│ api core net │\n│ model │\n| `{row}` | text |");
-        let list = format!("{row}: tamada-model");
-        let manifest = format!("/crates/{directory}/Cargo.toml");
-        let metadata = json!({"packages": [{"name": name, "manifest_path": manifest, "dependencies": [dependency]}]});
-        check(&Tree::of(&[(ARCHITECTURE, &page), (ALLOWED, &list)]), &metadata)
-            .into_iter()
-            .map(|found| found.message)
-            .collect()
+    const README: &str = "crates/a/README.md";
+
+    /// For a workspace of `tamada-model` in the folder `low`, and one more crate.
+    fn found(list: &str, row: &str, directory: &str, name: &str, dependency: Value) -> Vec<String> {
+        let row = format!("| `{row}` | text |");
+        let tree = Tree::of(&[(ALLOWED, list), (README, &row), ("crates/low/README.md", "| `tamada-model` | text |")]);
+        let metadata = json!({"packages": [
+            {"name": "tamada-model", "manifest_path": "/crates/low/tamada-model/Cargo.toml"},
+            {"name": name, "manifest_path": format!("/crates/{directory}/Cargo.toml"), "dependencies": [dependency]},
+        ]});
+        check(&tree, &metadata).into_iter().map(|found| found.message).collect()
     }
 
     #[test]
@@ -121,39 +140,43 @@ mod tests {
             ("tamada-net", "openssl", 0),
             ("tamada-core", "tokio", 1),
         ] {
-            let dependency = json!({"name": used});
-            assert_eq!(found(name, name, name, dependency).len(), count, "{name} uses {used}");
+            let list = format!("[low]\ntamada-model:\n[a]\n{name}: tamada-model");
+            assert_eq!(
+                found(&list, name, &format!("a/{name}"), name, json!({"name": used})).len(),
+                count,
+                "{name} uses {used}"
+            );
         }
     }
 
     #[test]
-    fn the_table_and_the_directories_match_the_packages() {
+    fn the_list_the_tables_and_the_directories_match_the_packages() {
+        let list = "[low]\ntamada-model:\n[a]\ntamada-a:";
         assert_eq!(
-            found("tamada-b", "c", "tamada-a", json!({})),
-            [
-                "the directory of tamada-a must have the same name",
-                "the crate table has no row for tamada-a",
-                "the crate table lists tamada-b, which does not exist",
-                "tamada-b is not a documented crate",
-            ]
+            found(list, "tamada-b", "low/tamada-a", "tamada-a", json!({})),
+            ["tamada-a belongs in crates/a/tamada-a", "the table has no row for tamada-a", "tamada-b does not exist"]
+        );
+        assert_eq!(
+            found(list, "tamada-b", "a/tamada-b", "tamada-b", json!({})),
+            ["tamada-b is not declared", "tamada-a does not exist"]
         );
     }
 
     #[test]
-    fn the_picture_has_every_crate_and_none_may_use_a_higher_layer() {
-        let metadata = json!({"packages": [{"name": "tamada-a", "manifest_path": "/tamada-a/Cargo.toml"}]});
-        for (picture, count) in [("│ a │\n│ b │", 0), ("│ b a │", 0), ("│ b │\n│ a │", 1), ("│ b │", 1)]
-        {
-            let page = format!("{picture}\n| `tamada-a` | text |");
-            let tree = Tree::of(&[(ARCHITECTURE, &page), (ALLOWED, "tamada-a: tamada-b")]);
-            assert_eq!(check(&tree, &metadata).len(), count, "{picture}");
+    fn no_crate_may_use_a_later_folder() {
+        for (list, count) in [
+            ("[low]\ntamada-model:\n[a]\ntamada-a: tamada-model tamada-testing", 0),
+            ("[a]\ntamada-a: tamada-model\n[low]\ntamada-model:", 1),
+            ("[low]\ntamada-model:\n[a]\ntamada-a: tamada-misspelt", 1),
+        ] {
+            assert_eq!(found(list, "tamada-a", "a/tamada-a", "tamada-a", json!({})).len(), count, "{list}");
         }
     }
 
     #[test]
     fn cargo_metadata_has_the_fields_that_are_read() {
         let metadata = metadata(Path::new(env!("CARGO_MANIFEST_DIR"))).unwrap();
-        let found = check(&Tree::of(&[(ARCHITECTURE, "| `tamada-core` | text |")]), &metadata);
+        let found = check(&Tree::of(&[(ALLOWED, "[decide]\ntamada-core:")]), &metadata);
         assert!(found.iter().any(|found| found.message.starts_with("tamada-core must not depend on tamada-model")));
     }
 }
