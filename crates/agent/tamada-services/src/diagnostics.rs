@@ -22,7 +22,6 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use serde_json::json;
 use tamada_api::client::Client;
-use tamada_api::server::Inquiry;
 use tamada_config::Layers;
 use tamada_model::{Member, MemberName, Mono, PostgresConfig, Report, Unverified};
 use tamada_os::clock;
@@ -46,6 +45,23 @@ use crate::equivalence::Comparisons;
 pub(crate) use exposure::make_public;
 pub use host::{archive_backlog, certificates};
 pub use routing::ProblemSource;
+
+/// A document that the agent collects on request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Inquiry {
+    /// The diagnostics that any client may read.
+    Diagnostics,
+    /// The diagnostics with the facts that would help an attacker.
+    FullDiagnostics,
+    /// The same, without reusing earlier results.
+    FreshDiagnostics,
+    /// The full diagnostics with longer timeouts, for a host that was too busy for the usual ones.
+    SlowDiagnostics,
+    /// The effective configuration.
+    Settings,
+    /// A new comparison of the host with what the databases use.
+    Equivalence,
+}
 
 /// Replaces [`FACT_TIMEOUT`] for [`Inquiry::SlowDiagnostics`].
 const SLOW_TIMEOUT: Duration = Duration::from_secs(6);

@@ -20,8 +20,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use serde_json::{Value, json};
-use tamada_api::server::EventsRequest;
 use tamada_model::{Cluster, MemberName};
 use tamada_os::clock;
 use tamada_wire::events::{Channel, Event, EventList, EventsDocument, Kind, TestResult, one_line, word};
@@ -94,14 +92,20 @@ impl Events {
         self.shared.doctor_runs.send_replace(());
     }
 
-    pub async fn answer(self, request: EventsRequest) -> Option<Value> {
-        match request {
-            EventsRequest::List => {}
-            EventsRequest::Merge(theirs) => self.shared.receive(&theirs),
-            EventsRequest::NotifyTest => return Some(json!(self.thread.spawn(test(self.shared)).await.ok()?)),
-        }
+    pub fn document(&self) -> EventsDocument {
         let list = self.list().borrow().clone();
-        Some(json!(self.shared.document(&list)))
+        self.shared.document(&list)
+    }
+
+    /// Takes in another member's events.
+    pub fn merge(&self, theirs: &EventsDocument) -> EventsDocument {
+        self.shared.receive(theirs);
+        self.document()
+    }
+
+    /// `None` if the thread has ended.
+    pub async fn test_notify(&self) -> Option<Vec<TestResult>> {
+        self.thread.spawn(test(self.shared.clone())).await.ok()
     }
 }
 

@@ -2,29 +2,30 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
+use serde_json::json;
 use tamada_api::client::Client;
 use tamada_api::metrics::{self, Page};
-use tamada_api::server::{
-    AgentHandle, CatalogFuture, CheckFuture, CitusView, DashboardReply, EventsRequest, Inquiry, ReplyFuture,
-};
+use tamada_api::routes::ServiceRequest;
+use tamada_api::server::{AgentHandle, CatalogFuture, CheckFuture, CitusView, DashboardReply, ReplyFuture};
 use tamada_dashboard::Dashboard;
-use tamada_model::{CatalogDepth, Cluster, Document, Now, Progress, Reply, Report, Request, RestorePlan, Timeline};
+use tamada_model::{CatalogDepth, Cluster, Now, Progress, Reply, Report, Request, RestorePlan, Timeline};
 use tamada_os::clock;
 use tamada_postgres::Postgres;
 use tamada_services::backups::beside::Beside;
-use tamada_services::diagnostics::Collector;
+use tamada_services::diagnostics::{Collector, Inquiry};
 use tamada_services::events::Events;
 use tamada_services::metrics::AgentMetrics;
 use tamada_services::probe::ProbeRequest;
 use tamada_services::router_reads::RouterReads;
 use tamada_services::staleness::Staleness;
 use tamada_services::vip::VipStatus;
-use tamada_wire::backup_trial::{TrialRequest, TrialResponse};
-use tamada_wire::hba::HbaStatus;
-use tamada_wire::parameters::{ParametersRequest, ParametersResponse};
-use tamada_wire::vip::ConnectionsUpdate;
 use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::timeout;
+
+/// The steps of a trial have shorter timeouts, so this one expires only if the check hangs.
+const PARAMETERS_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A request and the channel for its reply.
 pub type PendingRequest = (Request, oneshot::Sender<Reply>);
@@ -49,6 +50,43 @@ pub struct ChannelHandle {
     pub agent_metrics: AgentMetrics,
     /// What the optional parts add to `GET /metrics`.
     pub metrics: Arc<[metrics::Source]>,
+}
+
+impl ChannelHandle {
+    async fn ask_service(self, request: ServiceRequest) -> Reply {
+        let (diagnostics, report) = (&self.diagnostics, self.report());
+        let document = match request {
+            ServiceRequest::Diagnostics => diagnostics.answer(Inquiry::Diagnostics, &report).await,
+            ServiceRequest::FullDiagnostics => diagnostics.answer(Inquiry::FullDiagnostics, &report).await,
+            ServiceRequest::SlowDiagnostics => diagnostics.answer(Inquiry::SlowDiagnostics, &report).await,
+            ServiceRequest::FreshDiagnostics => {
+                self.events.note_doctor_run();
+                diagnostics.answer(Inquiry::FreshDiagnostics, &report).await
+            }
+            ServiceRequest::Settings => diagnostics.answer(Inquiry::Settings, &report).await,
+            ServiceRequest::Equivalence => diagnostics.answer(Inquiry::Equivalence, &report).await,
+            ServiceRequest::Parameters(body) => {
+                match timeout(PARAMETERS_TIMEOUT, diagnostics.try_parameters(body)).await {
+                    Ok(response) => json!(response),
+                    Err(_) => return Reply::text(504, "the check timed out"),
+                }
+            }
+            ServiceRequest::Hba(body) => json!(diagnostics.hba(body, &report).await),
+            ServiceRequest::BackupTrial(body) => json!(diagnostics.try_repository(body, &report).await),
+            ServiceRequest::Events => json!(self.events.document()),
+            ServiceRequest::MergeEvents(theirs) => json!(self.events.merge(&theirs)),
+            ServiceRequest::NotifyTest => match self.events.test_notify().await {
+                Some(results) => json!(results),
+                None => return Reply::page(501),
+            },
+            ServiceRequest::VipConnections(update) => return self.vip.receive(&update),
+            ServiceRequest::Citus(body) | ServiceRequest::Mpp(body) => {
+                let Some((citus, event)) = self.citus.as_ref().zip(body.as_object()) else { return Reply::page(501) };
+                return citus.receive(event).await;
+            }
+        };
+        Reply::json(200, document)
+    }
 }
 
 impl AgentHandle for ChannelHandle {
@@ -104,35 +142,12 @@ impl AgentHandle for ChannelHandle {
         Box::pin(async move { postgres.check_restore(&plan, primary).await.map_err(|error| error.with_causes()) })
     }
 
-    fn inquire(&self, inquiry: Inquiry) -> Pin<Box<dyn Future<Output = Option<serde_json::Value>> + Send>> {
-        if inquiry == Inquiry::FreshDiagnostics {
-            self.events.note_doctor_run();
-        }
-        let (diagnostics, report) = (self.diagnostics.clone(), self.report());
-        Box::pin(async move { Some(diagnostics.answer(inquiry, &report).await) })
-    }
-
-    fn try_parameters(&self, request: ParametersRequest) -> Pin<Box<dyn Future<Output = ParametersResponse> + Send>> {
-        let diagnostics = self.diagnostics.clone();
-        Box::pin(async move { diagnostics.try_parameters(request).await })
-    }
-
-    fn hba(&self, proposed: Option<Vec<String>>) -> Pin<Box<dyn Future<Output = HbaStatus> + Send>> {
-        let (diagnostics, report) = (self.diagnostics.clone(), self.report());
-        Box::pin(async move { diagnostics.hba(proposed, &report).await })
+    fn answer(&self, request: ServiceRequest) -> ReplyFuture {
+        Box::pin(self.clone().ask_service(request))
     }
 
     fn beside(&self, request: tamada_api::server::BesideRequest) -> ReplyFuture {
         Box::pin(self.beside.clone().answer(request, self.report()))
-    }
-
-    fn try_repository(&self, request: TrialRequest) -> Pin<Box<dyn Future<Output = TrialResponse> + Send>> {
-        let (diagnostics, report) = (self.diagnostics.clone(), self.report());
-        Box::pin(async move { diagnostics.try_repository(request, &report).await })
-    }
-
-    fn events(&self, request: EventsRequest) -> Pin<Box<dyn Future<Output = Option<serde_json::Value>> + Send>> {
-        Box::pin(self.events.clone().answer(request))
     }
 
     fn manifest_chunk(&self, offset: u64) -> Pin<Box<dyn Future<Output = Result<Vec<u8>, String>> + Send>> {
@@ -150,11 +165,6 @@ impl AgentHandle for ChannelHandle {
 
     fn citus(&self) -> Option<CitusView> {
         self.citus.as_ref().map(tamada_services::citus::view)
-    }
-
-    fn citus_event(&self, body: Document) -> ReplyFuture {
-        let Some(citus) = self.citus.clone() else { return Box::pin(std::future::ready(Reply::page(501))) };
-        Box::pin(async move { citus.receive(&body).await })
     }
 
     fn add_metrics(&self, page: &mut Page) {
@@ -176,10 +186,6 @@ impl AgentHandle for ChannelHandle {
 
     fn virtual_ips(&self) -> Option<serde_json::Value> {
         self.vip.document()
-    }
-
-    fn vip_connections(&self, update: &ConnectionsUpdate) -> Reply {
-        self.vip.receive(update)
     }
 
     fn now(&self) -> Now {

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use tamada_api::client::Client;
+use tamada_api::routes;
 use tamada_api::server::Listener;
 use tamada_config::CheckedConfig;
 use tamada_dcs::name::{Name, duplicates};
@@ -122,7 +123,7 @@ async fn running_namesake<'c>(
     let me = &checked.me;
     match Namesake::of(&me.name, cluster)? {
         Namesake::Owner(url) => {
-            let liveness = format!("{}/liveness", url.trim_end_matches("/patroni"));
+            let liveness = format!("{}{}", url.trim_end_matches("/patroni"), routes::Liveness::ROUTE.path);
             client.get(&liveness, timeout).await.is_ok().then_some(url)
         }
         Namesake::InFailsafe(url) => {

@@ -1,12 +1,9 @@
 //! The REST client of members and of `tamadactl`: the `ctl` section's credentials and certificates on an HTTP request.
 
-mod beside;
-pub mod events;
-mod manifest;
 pub mod member;
 mod peers;
+mod request;
 pub mod secrets;
-pub mod vip;
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -17,11 +14,13 @@ use hyper::body::Bytes;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue};
 use hyper::{HeaderMap, Method};
 use tamada_model::{BasicAuth, CtlConfig};
-use tamada_net::http::{self, Pool, Request};
+use tamada_net::http::{self, Pool};
 use tamada_net::tls::{Reloading, TlsClient};
 use tamada_os::locked;
 
 pub use peers::PeerRequests;
+pub(crate) use request::parse_json;
+pub use request::{Request, RouteError, Unexpected};
 pub use tamada_net::http::{RequestError as CallError, Response};
 
 use crate::tls::client_options;
@@ -44,13 +43,15 @@ struct State {
     pool: Arc<Pool>,
 }
 
-/// One REST request.
+/// One HTTP request. [`Request::to`] makes it for a route.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Call {
     pub method: Method,
     pub url: String,
     /// Sent as JSON.
     pub body: Option<String>,
+    /// Whether `ctl.authentication` is sent with it.
+    pub has_password: bool,
 }
 
 impl Default for Client {
@@ -94,14 +95,14 @@ impl Client {
     }
 
     pub async fn get(&self, url: &str, timeout: Duration) -> Result<Response, CallError> {
-        self.send(Call { method: Method::GET, url: url.to_owned(), body: None }, timeout).await
+        self.send(Call { method: Method::GET, url: url.to_owned(), body: None, has_password: false }, timeout).await
     }
 
     /// A `GET` that needs no password and is repeated often. It keeps its connection open for the next one.
     pub async fn poll(&self, url: &str, timeout: Duration) -> Result<Response, CallError> {
         let State { tls, pool, .. } = locked(&self.state).clone();
         let request =
-            Request { method: Method::GET, url: url.to_owned(), headers: HeaderMap::new(), body: Bytes::new() };
+            http::Request { method: Method::GET, url: url.to_owned(), headers: HeaderMap::new(), body: Bytes::new() };
         http::poll(request, &tls, &pool, timeout).await
     }
 
@@ -112,14 +113,11 @@ impl Client {
         if call.body.is_some() {
             headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         }
-        // The password is sent only where it is needed: to writes, and to the listing of the WAL archive.
-        let lists_archive = ["/tamada/backups", "/tamada/backups?repos=all"].iter().any(|it| call.url.ends_with(it));
-        let needs_password = call.method != Method::GET || lists_archive;
-        if let Some(value) = authentication.filter(|_| needs_password).and_then(|auth| basic(&auth)) {
+        if let Some(value) = authentication.filter(|_| call.has_password).and_then(|auth| basic(&auth)) {
             headers.insert(AUTHORIZATION, value);
         }
         let body = call.body.unwrap_or_default().into();
-        let request = Request { method: call.method, url: call.url, headers, body };
+        let request = http::Request { method: call.method, url: call.url, headers, body };
         match &self.session {
             Some(pool) => http::poll(request, &tls, pool, timeout).await,
             None => http::send(request, &tls, timeout).await,

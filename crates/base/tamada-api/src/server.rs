@@ -11,7 +11,6 @@ mod body;
 mod citus;
 mod connection;
 mod dashboard;
-mod events;
 mod health;
 mod listen;
 mod manifest;
@@ -42,15 +41,17 @@ use tokio::sync::watch;
 use tracing::{error, info, warn};
 
 pub use access::Peer;
-pub use agent_handle::{AgentHandle, CatalogFuture, CheckFuture, Inquiry, ReplyFuture};
-pub use beside::{BesideRequest, BesideStart};
+pub use agent_handle::{AgentHandle, CatalogFuture, CheckFuture, ReplyFuture};
+pub use beside::{BesideBody, BesideRequest, BesideStart};
 pub use citus::CitusView;
 pub use connection::serve_http;
 pub use dashboard::DashboardReply;
-pub use events::EventsRequest;
 pub use health::is_healthy_replica;
 pub use listen::{ListenError, Listener};
+pub use manifest::ManifestBody;
+pub use pitr::{PitrBody, RestoreFields};
 pub use topology::{TOPOLOGY_TIMEOUT, WATCH_TIMEOUT};
+pub use upgrade::{UpgradeBody, UpgradeFields};
 
 use policy::Policy;
 use read::StatusCache;

@@ -3,8 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use hyper::Method;
-use tamada_api::client::member::Request;
+use tamada_api::routes;
 use tamada_dcs::{Dcs, DcsError};
 use tamada_model::citus::COORDINATOR;
 use tamada_model::{Member, MemberName, Mono, Report, rough_duration};
@@ -128,20 +127,19 @@ impl Shared {
         let (inputs, timeouts) = (&self.member.inputs, self.member.timeouts());
         let (group, leader) = (inputs.config.group, self.member.name());
         let body = Event { kind, group, leader, timeout: timeouts.ttl, cooldown: timeouts.retry_timeout }.body();
-        let request = Request { method: Method::POST, path: "/citus", body: Some(&body), timeout };
+        let request = routes::Citus::request(&body).within(timeout);
         // A pause may have to wait for another group's. That is worth it only while the coordinator responds.
         let is_gone = async {
             loop {
                 sleep(RETRY_INTERVAL).await;
-                let check =
-                    Request { method: Method::GET, path: "/liveness", body: None, timeout: timeouts.retry_timeout };
-                if let Err(error) = inputs.client.call_member(&coordinator, check).await {
+                let check = routes::Liveness::request().within(timeouts.retry_timeout);
+                if let Err(error) = inputs.client.call_member(&coordinator, &check).await {
                     return error;
                 }
             }
         };
         let response = tokio::select! {
-            response = inputs.client.call_member(&coordinator, request) => response,
+            response = inputs.client.call_member(&coordinator, &request) => response,
             error = is_gone => Err(error),
         };
         let failed = |cause: String| NotifyError::Request(name.clone(), cause);

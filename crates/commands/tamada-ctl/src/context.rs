@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_api::client::{CallError, Client, Response};
+use tamada_api::client::{CallError, Client, Request, Response, RouteError};
 use tamada_config::LocalConfig;
 use tamada_dcs::key::ClusterKey;
 use tamada_dcs::{Change, Dcs, DcsError, UpdateError, WriteResult};
@@ -28,11 +28,9 @@ use crate::console::Console;
 use crate::env::Env;
 use crate::failure::{Failure, OTHER_HOST_HINT};
 use crate::members::NamedCluster;
-use crate::report::{asks_for_change, may_have_acted};
+use crate::report::may_have_acted;
 use crate::setup::Setup;
 use crate::store;
-
-pub use tamada_api::client::member::Request;
 
 /// An ordinary restart takes less than this.
 const SLOW_RESPONSE: Duration = Duration::from_secs(15);
@@ -377,11 +375,19 @@ impl Context {
         Ok(self.console.report.during(dcs.delete_member(DCS_WRITE_TIMEOUT), may_be_written).await)
     }
 
-    /// Sends a request to the member's REST API.
-    pub async fn call(&self, member: &Member, request: Request<'_>) -> Result<Response, CallError> {
-        let is_change = asks_for_change(&request);
+    /// The route's reply from the member.
+    pub async fn ask<R>(&self, member: &Member, request: Request<R>) -> Result<R, RouteError> {
+        request.decode(self.send(member, &request).await)
+    }
+
+    /// The member's response, whatever its status.
+    pub async fn call<R>(&self, member: &Member, request: Request<R>) -> Result<Response, CallError> {
+        self.send(member, &request).await
+    }
+
+    async fn send<R>(&self, member: &Member, request: &Request<R>) -> Result<Response, CallError> {
         let response = Box::pin(self.ready_client()?.call_member(member, request));
-        if is_change { self.console.report.during(response, may_have_acted).await } else { response.await }
+        if request.is_change() { self.console.report.during(response, may_have_acted).await } else { response.await }
     }
 
     /// `None` if the member's agent does not respond.
@@ -395,10 +401,10 @@ impl Context {
         scope: &str,
         name: &MemberName,
         member: &Member,
-        request: Request<'_>,
+        request: Request,
     ) -> Result<Response, CallError> {
         let client = self.ready_client()?.clone();
-        let mut response = Box::pin(client.call_member(member, request));
+        let mut response = Box::pin(client.call_member(member, &request));
         let early = Deadline::after(SLOW_RESPONSE).limit(&mut response);
         if let Some(result) =
             self.console.report.during(early, |early| early.as_ref().is_some_and(may_have_acted)).await

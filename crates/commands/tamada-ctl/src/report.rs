@@ -1,30 +1,22 @@
 //! What a script learns of a command: the exit code of `--strict`, and the object of `--format json`.
 //!
 //! A new command needs no code for either. The parser gives it the options, the console collects its messages, and the
-//! context notes its writes to the DCS and its requests to members. Only released exit codes need an exception:
-//! [`Failure::Already`] for a success that exits 1, and [`Report::fail_if_strict`] for a failure that exits 0.
+//! context notes its writes to the DCS and its requests to routes that change something. Only released exit codes
+//! need an exception: [`Failure::Already`] for a success that exits 1, and [`Report::fail_if_strict`] for a failure
+//! that exits 0.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
 
-use hyper::Method;
 use serde_json::{Value, json};
 use tamada_api::client::{CallError, Response};
 use tamada_model::Document;
-use tamada_wire::backup_trial::BACKUP_TRIAL_PATH;
-use tamada_wire::diagnostics::{DIAGNOSTICS_PATH, SETTINGS_PATH};
-use tamada_wire::equivalence::EQUIVALENCE_PATH;
 
-use crate::context::Request;
 use crate::failure::Failure;
 use crate::outcome::is_skipped;
 
 /// A command may print progress for days. The object has the last messages.
 const MAX_MESSAGES: usize = 1000;
-
-/// The routes that take a `POST` and change nothing.
-const INQUIRIES: [&str; 6] =
-    [BACKUP_TRIAL_PATH, DIAGNOSTICS_PATH, EQUIVALENCE_PATH, SETTINGS_PATH, "/tamada/hba", "/tamada/parameters"];
 
 #[derive(Default)]
 pub struct Report {
@@ -106,13 +98,6 @@ impl Report {
         self.fields.iter().for_each(|(name, value)| object[name] = value.clone());
         object
     }
-}
-
-/// A request counts as a change unless it is known to be none.
-pub fn asks_for_change(request: &Request<'_>) -> bool {
-    let body = request.body.unwrap_or(&Value::Null);
-    let is_trial = body["dry_run"] == true || body["check_only"] == true || body["action"] == "status";
-    request.method != Method::GET && !INQUIRIES.contains(&request.path) && !is_trial
 }
 
 /// A member that fails with 503 may have stopped PostgreSQL by then.

@@ -3,8 +3,6 @@
 use serde::{Deserialize, Serialize};
 use tamada_model::Document;
 
-pub const BACKUP_TRIAL_PATH: &str = "/tamada/backups/trial";
-
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct TrialRequest {
     /// The proposed `backup.repository`. Without one, the member reads the repository that it has.

@@ -5,7 +5,6 @@ use tamada_model::Wall;
 
 use crate::adapters::iso;
 
-pub const BESIDE_PATH: &str = "/tamada/beside";
 pub const DEFAULT_PORT: u16 = 5433;
 pub const DEFAULT_KEEP_SECONDS: u32 = 24 * 3600;
 

@@ -13,8 +13,6 @@ use crate::adapters::{iso, iso_or_error, optional_iso, or_error};
 use crate::code::ReportedCode;
 use crate::integrity::{Checksums, Wraparound};
 
-pub const DIAGNOSTICS_PATH: &str = "/tamada/diagnostics";
-pub const SETTINGS_PATH: &str = "/tamada/settings";
 /// How long a member waits for each other member, for PostgreSQL and for the host's files. A response takes at most
 /// twice as long.
 pub const FACT_TIMEOUT: Duration = Duration::from_secs(2);

@@ -3,8 +3,6 @@
 
 use serde::{Deserialize, Serialize};
 
-pub const EQUIVALENCE_PATH: &str = "/tamada/equivalence";
-
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct Comparison {
     pub differences: Vec<Difference>,

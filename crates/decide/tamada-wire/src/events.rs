@@ -12,9 +12,6 @@ pub use tamada_model::{EventKind as Kind, EventSeverity as Severity};
 
 use crate::adapters::{event_kind, event_severity, iso, optional_iso};
 
-pub const EVENTS_PATH: &str = "/tamada/events";
-pub const NOTIFY_TEST_PATH: &str = "/tamada/notify-test";
-
 /// Older events are dropped, unless they are open.
 const MAX_EVENTS: usize = 300;
 /// With this, a list fits into a request, and a text into a pipe.

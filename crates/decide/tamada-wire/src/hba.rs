@@ -1,8 +1,17 @@
-//! The response to `POST /tamada/hba`: a member's `pg_hba.conf`, and its verdict on the rules in the request.
+//! The bodies of `POST /tamada/hba`: a member's `pg_hba.conf`, and its verdict on the rules in the request.
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
-pub const HBA_PATH: &str = "/tamada/hba";
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct HbaRequest {
+    /// The rules to check. `null` is refused.
+    #[serde(default, deserialize_with = "list", skip_serializing_if = "Option::is_none")]
+    pub rules: Option<Vec<String>>,
+}
+
+fn list<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Vec<String>>, D::Error> {
+    Vec::deserialize(from).map(Some)
+}
 
 /// LDAP and RADIUS secrets are masked in all lines.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

@@ -3,8 +3,6 @@
 use serde::{Deserialize, Serialize};
 use tamada_model::Document;
 
-pub const PARAMETERS_PATH: &str = "/tamada/parameters";
-
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct ParametersRequest {
     /// Tried one by one. Older members read only this.

@@ -4,8 +4,6 @@ use std::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
-pub const VIP_PATH: &str = "/tamada/vip";
-
 /// The client's address, and the port on the virtual IP.
 pub type Connection = (SocketAddr, u16);
 

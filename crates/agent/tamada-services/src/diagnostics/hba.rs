@@ -4,12 +4,12 @@ use tamada_config::Layers;
 use tamada_model::Report;
 use tamada_pg_client::hba::line;
 use tamada_postgres::hba::Objection;
-use tamada_wire::hba::{HbaStatus, Override, Verdict};
+use tamada_wire::hba::{HbaRequest, HbaStatus, Override, Verdict};
 
 use super::Collector;
 
 impl Collector {
-    pub async fn hba(&self, proposed: Option<Vec<String>>, report: &Report) -> HbaStatus {
+    pub async fn hba(&self, HbaRequest { rules: proposed }: HbaRequest, report: &Report) -> HbaStatus {
         let (postgres, layers) = (&self.postgres, self.layers.borrow().clone());
         let verdict = match &proposed {
             None => None,

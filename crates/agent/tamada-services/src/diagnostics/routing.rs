@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
-use tamada_api::server::Inquiry;
 use tamada_config::{CheckedConfig, RouterConfig, listen_warning};
 use tamada_model::{Code, MemberName, Report};
 use tamada_net::address::{source_towards, unbracket};
@@ -19,7 +18,7 @@ use tamada_wire::diagnostics::{PoolerStatus, Problem, RouterSource, Routing};
 use tamada_wire::hba::RouterBypass;
 use tokio::time::timeout;
 
-use super::{Cache, FACT_TIMEOUT, REUSE};
+use super::{Cache, FACT_TIMEOUT, Inquiry, REUSE};
 
 /// Finds one part's current problems, within 3 s. It runs on the REST thread, so it must not block.
 pub type ProblemSource = Arc<dyn Fn() -> BoxFuture<'static, Vec<Problem>> + Send + Sync>;

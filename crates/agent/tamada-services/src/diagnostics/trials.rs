@@ -4,13 +4,12 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tamada_api::server::Inquiry;
 use tamada_config::Layers;
 use tamada_model::Report;
 use tamada_postgres::{ArchiveTrial, PgError, Postgres};
 use tamada_wire::diagnostics::{Login, Trial, Trials, Verdict};
 
-use super::Cache;
+use super::{Cache, Inquiry};
 
 /// For each trial. Released versions of `tamadactl` wait 6 s for the response.
 const TIMEOUT: Duration = Duration::from_secs(5);

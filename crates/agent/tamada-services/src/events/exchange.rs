@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_api::client::events::EventsError;
+use tamada_api::client::RouteError;
+use tamada_api::routes;
 use tamada_model::{AgentId, MemberName, Report};
 use tamada_process::runner::AbortOnDrop;
 use tamada_wire::events::{Channel, EventsDocument};
@@ -137,15 +138,15 @@ async fn keep_merged(shared: &Shared, name: &MemberName, api_url: &str) {
     let (client, mut delay) = (&shared.context.client, FIRST_RETRY);
     loop {
         let ours = list.borrow_and_update().clone();
-        let mut result = client.events(api_url, Some(&shared.document(&ours))).await;
-        let must_retry = !matches!(result, Ok(_) | Err(EventsError::Unsupported));
+        let mut result = client.ask(api_url, routes::MergeEvents::request(&shared.document(&ours))).await;
+        let must_retry = !matches!(result, Ok(_) | Err(RouteError::Unsupported));
         // Members that may not write to each other still converge, because each keeps reading the other's list.
-        if let Err(EventsError::Refused(_)) = result {
-            result = client.events(api_url, None).await;
+        if let Err(RouteError::Denied(_)) = result {
+            result = client.ask(api_url, routes::Events::request()).await;
         }
         match result {
             Ok(theirs) => shared.receive(&theirs),
-            Err(EventsError::Unsupported) => shared.set_contact(name, |_| Contact::Unsupported),
+            Err(RouteError::Unsupported) => shared.set_contact(name, |_| Contact::Unsupported),
             Err(error) => tracing::debug!("could not exchange events with {name}: {error}"),
         }
         shared.set_contact(name, |known| if *known == Contact::Untried { Contact::Failed } else { known.clone() });

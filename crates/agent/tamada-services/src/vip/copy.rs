@@ -7,8 +7,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use tamada_api::client::Client;
-use tamada_api::client::vip::UpdateError;
+use tamada_api::client::{Client, RouteError, Unexpected};
+use tamada_api::routes;
 use tamada_model::{AgentId, MemberName, Report};
 use tamada_process::runner::{AbortOnDrop, Runner};
 use tamada_vip::Connection;
@@ -84,17 +84,20 @@ impl Link {
             let name = self.peer.name.clone();
             let longest = match self.keep_equal(&mut delay).await {
                 Ok(()) => LONGEST_RETRY,
-                Err(UpdateError::Unsupported) => return,
-                Err(UpdateError::Refused(_)) if delay < STARTUP => LONGEST_RETRY,
-                Err(error @ UpdateError::Refused(_)) => {
-                    self.tracked.set_failure(Some(&name), Some(format!("{name} does not take their list: {error}")));
-                    LONGEST_RETRY_AFTER_REFUSAL
-                }
-                // `doctor` has other checks for these two.
-                Err(UpdateError::NotConfigured) => LONGEST_RETRY_AFTER_REFUSAL,
-                Err(error @ UpdateError::Unreachable(_)) => {
+                Err(RouteError::Unsupported) => return,
+                // The address is not in its `vip` section. `doctor` has other checks for that, and for the next.
+                Err(RouteError::Failed(Unexpected { status: 404, .. })) => LONGEST_RETRY_AFTER_REFUSAL,
+                Err(error @ RouteError::NoResponse(_)) => {
                     tracing::debug!("could not copy the connections of a virtual IP to {name}: {error}");
                     LONGEST_RETRY
+                }
+                Err(_) if delay < STARTUP => LONGEST_RETRY,
+                Err(
+                    RouteError::Denied(response) | RouteError::Failed(response) | RouteError::Malformed(response, _),
+                ) => {
+                    let cause = format!("its REST API responds with status {}", response.status);
+                    self.tracked.set_failure(Some(&name), Some(format!("{name} does not take their list: {cause}")));
+                    LONGEST_RETRY_AFTER_REFUSAL
                 }
             };
             tokio::time::sleep(delay).await;
@@ -103,7 +106,7 @@ impl Link {
     }
 
     /// Returns when the member's list must be read again: a request has failed, or the list is not the expected one.
-    async fn keep_equal(&mut self, delay: &mut Duration) -> Result<(), UpdateError> {
+    async fn keep_equal(&mut self, delay: &mut Duration) -> Result<(), RouteError> {
         let mut ledger = self.tracked.connections.ledger();
         let listed = BTreeSet::from_iter(from_wire(&self.send(&[], &[], true).await?.connections));
         let unknown: Vec<_> = listed.difference(&self.theirs).copied().collect();
@@ -135,8 +138,9 @@ impl Link {
         opened: &[Connection],
         closed: &[Connection],
         list: bool,
-    ) -> Result<ConnectionsReply, UpdateError> {
+    ) -> Result<ConnectionsReply, RouteError> {
         let (address, opened, closed) = (self.tracked.connections.ip(), to_wire(opened), to_wire(closed));
-        self.client.update_connections(&self.peer.api_url, &ConnectionsUpdate { address, opened, closed, list }).await
+        let request = routes::VipConnections::request(&ConnectionsUpdate { address, opened, closed, list });
+        self.client.ask(&self.peer.api_url, request).await
     }
 }

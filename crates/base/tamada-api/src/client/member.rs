@@ -2,28 +2,12 @@
 
 use std::time::Duration;
 
-use hyper::Method;
-use serde_json::Value;
 use tamada_model::Member;
-use tamada_wire::json;
+use tamada_wire::beside::CopyStatus;
 use tamada_wire::rest::MemberStatus;
 
-use super::{Call, CallError, Client, Response};
-
-/// A request to a member's REST API.
-pub struct Request<'a> {
-    pub method: Method,
-    /// `/restart`
-    pub path: &'a str,
-    pub body: Option<&'a Value>,
-    pub timeout: Duration,
-}
-
-impl Request<'_> {
-    pub fn status(timeout: Duration) -> Self {
-        Self { method: Method::GET, path: "/patroni", body: None, timeout }
-    }
-}
+use super::{CallError, Client, Request, Response, RouteError};
+use crate::routes::{self, BesideBody};
 
 /// Replaces the path of `api_url`.
 pub fn endpoint(api_url: &str, path: &str) -> Option<String> {
@@ -33,18 +17,32 @@ pub fn endpoint(api_url: &str, path: &str) -> Option<String> {
 }
 
 impl Client {
+    /// The route's reply from the REST API at `api_url`.
+    pub async fn ask<R>(&self, api_url: &str, request: Request<R>) -> Result<R, RouteError> {
+        let call = request.to(api_url).ok_or_else(|| CallError::Impossible("it has no usable api_url".to_owned()))?;
+        request.decode(self.send(call, request.route().timeout).await)
+    }
+
+    pub async fn ask_member<R>(&self, member: &Member, request: Request<R>) -> Result<R, RouteError> {
+        request.decode(self.call_member(member, &request).await)
+    }
+
+    /// The member's response, whatever its status.
+    pub async fn call_member<R>(&self, member: &Member, request: &Request<R>) -> Result<Response, CallError> {
+        let call = member.api_url.as_deref().and_then(|url| request.to(url));
+        let call = call.ok_or_else(|| CallError::Impossible("the member has no usable api_url".to_owned()))?;
+        self.send(call, request.route().timeout).await
+    }
+
     /// `None` without a response. One that is no status document has no `state`.
     pub async fn status_of(&self, member: &Member, timeout: Duration) -> Option<MemberStatus> {
-        let response = self.call_member(member, Request::status(timeout)).await.ok()?;
+        let response = self.call_member(member, &routes::Status::request().within(timeout)).await.ok()?;
         Some(MemberStatus::parse(&response.body).unwrap_or_default())
     }
 
-    /// Sends a request to the member's REST API.
-    pub async fn call_member(&self, member: &Member, request: Request<'_>) -> Result<Response, CallError> {
-        let url = member.api_url.as_deref().and_then(|url| endpoint(url, request.path));
-        let url = url.ok_or_else(|| CallError::Impossible("the member has no usable api_url".to_owned()))?;
-        let body = request.body.map(json::spaced);
-        self.send(Call { method: request.method, url, body }, request.timeout).await
+    /// The member's copy of `pitr --beside`. `None` also if the member does not respond.
+    pub async fn copy_beside(&self, member: &Member) -> Option<CopyStatus> {
+        self.ask_member(member, BesideBody::status_request()).await.ok()?.copy
     }
 }
 

@@ -14,6 +14,7 @@ use tokio::task::JoinSet;
 use tracing::{info, warn};
 
 use super::{Call, Client};
+use crate::routes;
 
 /// Patroni's default `loop_wait`, and so how often it logs a member's response.
 const REPEAT_POLL: Duration = Duration::from_secs(10);
@@ -83,7 +84,7 @@ impl Client {
         let mut requests = JoinSet::new();
         for (name, api_url) in members {
             let (client, name, body) = (self.clone(), name.clone(), body.clone());
-            let call = Call { method: Method::POST, url: failsafe_url(api_url), body: Some(body) };
+            let call = Call { method: Method::POST, url: failsafe_url(api_url), body: Some(body), has_password: true };
             requests.spawn(async move {
                 let reply = client.send_failsafe_to(&name, call, timeout).await;
                 (name, reply)
@@ -138,7 +139,7 @@ impl Client {
 fn failsafe_url(api_url: &str) -> String {
     let host_from = api_url.find("://").map_or(0, |at| at + 3);
     let path_from = api_url[host_from..].find('/').map_or(api_url.len(), |at| host_from + at);
-    format!("{}/failsafe", &api_url[..path_from])
+    format!("{}{}", &api_url[..path_from], routes::Failsafe::ROUTE.path)
 }
 
 #[cfg(test)]

@@ -1,16 +1,10 @@
 //! Asks a member which of the cluster's secrets it uses.
 
-use std::time::Duration;
-
-use hyper::Method;
 use tamada_model::{Member, MemberName};
-use tamada_wire::diagnostics::{DIAGNOSTICS_PATH, Diagnostics, SecretsStatus};
+use tamada_wire::diagnostics::SecretsStatus;
 
-use super::member::Request;
 use super::{CallError, Client};
-
-/// A member needs up to 4 s for its diagnostics.
-const TIMEOUT: Duration = Duration::from_secs(6);
+use crate::routes;
 
 /// The messages follow the member's name.
 #[derive(Debug, thiserror::Error)]
@@ -32,10 +26,9 @@ pub struct MemberSecrets {
 impl Client {
     /// The request needs no password, so a member that has missed a rotation answers too.
     pub async fn secrets_of(&self, name: &MemberName, member: &Member) -> Result<MemberSecrets, NoStatus> {
-        let request = Request { method: Method::GET, path: DIAGNOSTICS_PATH, body: None, timeout: TIMEOUT };
-        let body = self.call_member(member, request).await?.body;
-        let facts = serde_json::from_slice(&body).and_then(serde_json::from_value::<Diagnostics>);
-        let facts = facts.map_err(|_| NoStatus::Unsupported)?;
+        let request = routes::Diagnostics::request();
+        let response = self.call_member(member, &request).await?;
+        let facts = request.decode(Ok(response)).map_err(|_| NoStatus::Unsupported)?;
         if facts.member != name.as_str() {
             return Err(NoStatus::OtherMember(facts.member));
         }

@@ -1,5 +1,4 @@
-//! Access control for write endpoints: allowlist, client certificate, password. Read endpoints are open to all,
-//! except for the listing of the WAL archive and the dashboard.
+//! Access control for the dashboard and the routes that are not open: allowlist, client certificate, password.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -12,7 +11,7 @@ use tokio::time::timeout;
 use super::AgentHandle;
 use super::policy::Policy;
 use super::response::ApiResponse;
-use super::route::Write;
+use crate::routes::{self, Kind, Route};
 
 /// Members' host names are resolved on every request. After this timeout the client counts as not a member.
 const DNS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -38,23 +37,17 @@ pub(super) async fn check(
     agent: &impl AgentHandle,
     peer: Peer,
     headers: &HeaderMap,
-    change: Write,
+    route: &Route,
 ) -> Result<(), ApiResponse> {
-    if change == Write::VipConnections && policy.is_open() && !is_member(agent, peer.address.ip()).await {
+    if route.kind == Kind::Open {
+        return Ok(());
+    }
+    if *route == routes::VipConnections::ROUTE && policy.is_open() && !is_member(agent, peer.address.ip()).await {
         return Err(denied());
     }
-    let checks_address = if change == Write::Failsafe { policy.lists_addresses() } else { policy.has_allowlist() };
+    let checks_address =
+        if *route == routes::Failsafe::ROUTE { policy.lists_addresses() } else { policy.has_allowlist() };
     check_client(policy, agent, peer, headers, checks_address).await
-}
-
-/// The same for a read that is as costly as a write, or that shows what only operators should know.
-pub(super) async fn check_costly_read(
-    policy: &Policy,
-    agent: &impl AgentHandle,
-    peer: Peer,
-    headers: &HeaderMap,
-) -> Result<(), ApiResponse> {
-    check_client(policy, agent, peer, headers, policy.has_allowlist()).await
 }
 
 /// The same for the dashboard, except that a password makes the client certificate unnecessary. A browser would present
@@ -67,7 +60,7 @@ pub(super) async fn check_dashboard(
     headers: &HeaderMap,
 ) -> Result<(), ApiResponse> {
     if policy.expected_auth.is_none() {
-        return check_costly_read(policy, agent, peer, headers).await;
+        return check_client(policy, agent, peer, headers, policy.has_allowlist()).await;
     }
     if policy.has_allowlist() {
         check_address(policy, agent, peer).await?;

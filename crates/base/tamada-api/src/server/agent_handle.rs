@@ -6,18 +6,14 @@ use std::sync::Arc;
 
 use serde_json::Value;
 use tamada_model::{
-    Catalog, CatalogDepth, CatalogError, Cluster, Document, Now, Progress, Reply, Report, Request, RestorePlan,
-    Timeline,
+    Catalog, CatalogDepth, CatalogError, Cluster, Now, Progress, Reply, Report, Request, RestorePlan, Timeline,
 };
-use tamada_wire::backup_trial::{TrialRequest, TrialResponse};
-use tamada_wire::hba::HbaStatus;
-use tamada_wire::parameters::{ParametersRequest, ParametersResponse};
-use tamada_wire::vip::ConnectionsUpdate;
 use tokio::sync::watch;
 
-use super::{DashboardReply, EventsRequest};
+use super::DashboardReply;
 use crate::client::Client;
 use crate::metrics::Page;
+use crate::routes::ServiceRequest;
 
 /// The agent's reply to a request.
 pub type ReplyFuture = Pin<Box<dyn Future<Output = Reply> + Send>>;
@@ -26,23 +22,6 @@ pub type CatalogFuture = Pin<Box<dyn Future<Output = Result<Catalog, CatalogErro
 
 /// The error is a sentence for the operator.
 pub type CheckFuture = Pin<Box<dyn Future<Output = Result<(), String>> + Send>>;
-
-/// A document that the agent collects on request.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Inquiry {
-    /// The diagnostics that any client may read.
-    Diagnostics,
-    /// The diagnostics with the facts that would help an attacker.
-    FullDiagnostics,
-    /// The same, without reusing earlier results.
-    FreshDiagnostics,
-    /// The full diagnostics with longer timeouts, for a host that was too busy for the usual ones.
-    SlowDiagnostics,
-    /// The effective configuration.
-    Settings,
-    /// A new comparison of the host with what the databases use.
-    Equivalence,
-}
 
 /// The server reads the agent's published reports and submits requests to it.
 pub trait AgentHandle: Clone + Send + Sync + 'static {
@@ -83,35 +62,14 @@ pub trait AgentHandle: Clone + Send + Sync + 'static {
         Box::pin(std::future::ready(Ok(())))
     }
 
-    /// Collects a document within a few seconds. `None` if this handle has none.
-    fn inquire(&self, inquiry: Inquiry) -> Pin<Box<dyn Future<Output = Option<Value>> + Send>> {
-        let _ = inquiry;
-        Box::pin(std::future::ready(None))
-    }
-
-    /// The warnings that these PostgreSQL parameters would cause.
-    fn try_parameters(&self, _request: ParametersRequest) -> Pin<Box<dyn Future<Output = ParametersResponse> + Send>> {
-        Box::pin(std::future::ready(ParametersResponse::default()))
-    }
-
-    /// The state of `pg_hba.conf`, with a verdict on the proposed rules. Every step has a timeout.
-    fn hba(&self, _proposed: Option<Vec<String>>) -> Pin<Box<dyn Future<Output = HbaStatus> + Send>> {
-        Box::pin(std::future::ready(HbaStatus::default()))
+    /// Answers a route that the server only parses. Every step has a timeout.
+    fn answer(&self, _request: ServiceRequest) -> ReplyFuture {
+        Box::pin(std::future::ready(Reply::page(501)))
     }
 
     /// Acts on this member's restored copy. Every step has a timeout.
     fn beside(&self, _request: super::BesideRequest) -> ReplyFuture {
         Box::pin(std::future::ready(Reply::page(501)))
-    }
-
-    /// Tries a backup repository, which takes up to a minute.
-    fn try_repository(&self, _request: TrialRequest) -> Pin<Box<dyn Future<Output = TrialResponse> + Send>> {
-        Box::pin(std::future::ready(TrialResponse::Failed { reason: CatalogError::NotConfigured.to_string() }))
-    }
-
-    /// `None` if this handle has no events.
-    fn events(&self, _request: EventsRequest) -> Pin<Box<dyn Future<Output = Option<Value>> + Send>> {
-        Box::pin(std::future::ready(None))
     }
 
     /// The part of a major upgrade's manifest that begins at this offset. It is read on another thread, with a timeout.
@@ -134,11 +92,6 @@ pub trait AgentHandle: Clone + Send + Sync + 'static {
         None
     }
 
-    /// Handles a Citus worker's event, within the event's own timeout.
-    fn citus_event(&self, _body: Document) -> ReplyFuture {
-        Box::pin(std::future::ready(Reply::page(501)))
-    }
-
     /// Adds the metrics that are not part of the report. Never blocks.
     fn add_metrics(&self, _page: &mut Page) {}
 
@@ -155,11 +108,6 @@ pub trait AgentHandle: Clone + Send + Sync + 'static {
     /// The field `vip` of `GET /patroni`; `None` if no virtual IP is configured. Never blocks.
     fn virtual_ips(&self) -> Option<Value> {
         None
-    }
-
-    /// Records the client connections that the owner of a virtual IP reports. Never blocks.
-    fn vip_connections(&self, _update: &ConnectionsUpdate) -> Reply {
-        Reply::page(501)
     }
 
     fn now(&self) -> Now;

@@ -1,17 +1,53 @@
 //! `POST /tamada/beside`: restores, shows or discards this member's copy. A request names a target, and never a path.
 
+use std::time::Duration;
+
 use hyper::StatusCode;
+use serde::Serialize;
 use serde_json::Value;
 use tamada_model::{Coverage, Document, RestoreRequest};
-use tamada_wire::beside::{DEFAULT_KEEP_SECONDS, DEFAULT_PORT};
+use tamada_wire::beside::{BesideResponse, DEFAULT_KEEP_SECONDS, DEFAULT_PORT};
 
-use super::pitr::{field, parse_restore};
+use super::pitr::{RestoreFields, field, parse_restore};
 use super::response::ApiResponse;
 use super::{AgentHandle, Server};
+use crate::client::Request;
+use crate::routes::{self, Body};
 
-const NEEDS_AUTHENTICATION: &str = "a restored copy takes disk space, so it is refused while the REST API is open to \
-    everyone; set restapi.authentication or restapi.verify_client, and reload";
+/// The body as a client writes it.
+#[derive(Serialize)]
+#[serde(tag = "action", rename_all = "snake_case")]
+pub enum BesideBody {
+    Status,
+    Archive,
+    Start {
+        #[serde(flatten)]
+        restore: RestoreFields,
+        port: Option<i64>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        keep: Option<u32>,
+    },
+    Discard,
+}
 
+impl BesideBody {
+    /// The status needs no repository, and so not the route's long timeout.
+    pub fn status_request() -> Request<BesideResponse> {
+        routes::Beside::request(&Self::Status).within(Duration::from_secs(5))
+    }
+}
+
+impl Body for BesideBody {
+    fn only_asks(&self) -> bool {
+        match self {
+            Self::Status => true,
+            Self::Start { restore, .. } => restore.dry_run,
+            Self::Archive | Self::Discard => false,
+        }
+    }
+}
+
+/// The validated request, for the agent.
 pub enum BesideRequest {
     Status,
     /// For the primary: archive the current WAL segment.
@@ -30,10 +66,7 @@ pub struct BesideStart {
 
 impl<D: AgentHandle> Server<D> {
     pub(super) async fn beside(&self, fields: &Document) -> Result<ApiResponse, ApiResponse> {
-        let policy = self.policy();
-        if policy.expected_auth.is_none() && !policy.requires_certificate() {
-            return Err(ApiResponse::text(StatusCode::FORBIDDEN, NEEDS_AUTHENTICATION));
-        }
+        self.require_authentication("a restored copy takes disk space")?;
         let request = match fields.get("action").and_then(Value::as_str) {
             Some("status") => BesideRequest::Status,
             Some("archive") => BesideRequest::Archive,

@@ -14,6 +14,7 @@ use tamada_wire::json;
 use tokio::time::timeout;
 
 use super::response::ApiResponse;
+use crate::routes::Presence;
 
 /// A dynamic configuration, the largest body, has a few kilobytes.
 const BODY_MAX: usize = 1024 * 1024;
@@ -26,13 +27,6 @@ const VALUES_MAX: usize = 30_000;
 const DEPTH_MAX: usize = 64;
 
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Whether the endpoint needs a body.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Presence {
-    Required,
-    Optional,
-}
 
 pub(super) async fn read(request: Request<Incoming>, presence: Presence) -> Result<Document, ApiResponse> {
     let Some(length) = request.headers().get(CONTENT_LENGTH) else {

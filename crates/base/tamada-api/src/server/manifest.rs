@@ -3,20 +3,29 @@
 //! It contains the system catalogs with the password hashes, so an open REST API never serves it.
 
 use hyper::StatusCode;
-use serde_json::Value;
+use serde::{Deserialize, Serialize};
 use tamada_model::{Document, UpgradePhase};
 
 use super::response::{ApiResponse, ContentType};
 use super::{AgentHandle, Server};
+use crate::routes::Body;
+
+#[derive(Serialize, Deserialize)]
+pub struct ManifestBody {
+    /// The standby that asks.
+    pub member: String,
+    pub offset: u64,
+}
+
+impl Body for ManifestBody {}
 
 impl<D: AgentHandle> Server<D> {
-    pub(super) async fn manifest(&self, fields: &Document) -> ApiResponse {
+    pub(super) async fn manifest(&self, fields: Document) -> ApiResponse {
         if let Err(refusal) = self.require_authentication("the manifest contains password hashes") {
             return refusal;
         }
         let report = self.agent.report();
-        let field = |name: &str| fields.get(name).unwrap_or(&Value::Null);
-        let (Some(member), Some(offset)) = (field("member").as_str(), field("offset").as_u64()) else {
+        let Ok(ManifestBody { member, offset }) = serde_json::from_value(fields.into()) else {
             return ApiResponse::text(StatusCode::BAD_REQUEST, "member must be a name, and offset a number");
         };
         let cluster = report.cluster.as_ref().filter(|_| report.is_fresh(self.agent.now().mono));
@@ -24,7 +33,7 @@ impl<D: AgentHandle> Server<D> {
         let Some(upgrade) = upgrade.filter(|it| it.phase == UpgradePhase::Linking && it.leader == report.name) else {
             return ApiResponse::text(StatusCode::CONFLICT, "this member leads no upgrade in the phase linking");
         };
-        if upgrade.step_of(&member.into()).is_none() {
+        if upgrade.step_of(&member.as_str().into()).is_none() {
             return ApiResponse::text(StatusCode::FORBIDDEN, "that member takes no part in the upgrade");
         }
         let content_type = ContentType::Other("application/octet-stream");

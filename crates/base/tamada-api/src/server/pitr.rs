@@ -4,6 +4,7 @@
 //! and checks the target against its own backup repository and its own disks.
 
 use hyper::StatusCode;
+use serde::Serialize;
 use serde_json::{Value, json};
 use tamada_model::{
     Catalog, CatalogDepth, Cluster, Coverage, Document, Member, PitrRequest, PitrStart, RecoveryTarget, ReplyBody,
@@ -14,6 +15,35 @@ use tamada_wire::time;
 
 use super::response::ApiResponse;
 use super::{AgentHandle, Server};
+use crate::routes::Body;
+
+/// The body as a client writes it, and `parse` reads it.
+#[derive(Serialize)]
+#[serde(tag = "action", rename_all = "snake_case")]
+pub enum PitrBody {
+    Start(RestoreFields),
+    Promote { id: u64 },
+    Retry { id: u64 },
+    Abort { id: u64, member: Option<String> },
+}
+
+/// Released agents refuse an unknown field, so a new one must be skipped while it has its default.
+#[derive(Clone, Default, Serialize)]
+pub struct RestoreFields {
+    pub target_time: Option<String>,
+    pub target_lsn: Option<String>,
+    pub target_name: Option<String>,
+    pub set: Option<String>,
+    pub timeline: Option<i64>,
+    pub archive_wal: bool,
+    pub dry_run: bool,
+}
+
+impl Body for PitrBody {
+    fn only_asks(&self) -> bool {
+        matches!(self, Self::Start(start) if start.dry_run)
+    }
+}
 
 const START_FIELDS: [&str; 8] =
     ["action", "target_time", "target_lsn", "target_name", "set", "timeline", "archive_wal", "dry_run"];

@@ -3,18 +3,18 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use hyper::body::{Bytes, Incoming};
-use hyper::{Request, Response, StatusCode};
+use hyper::{Method, Request, Response, StatusCode};
 use serde_json::Value;
-use tamada_model::{Code, MemberName, Mono, Now, Report, Severity, Wait, Waiting};
+use tamada_model::{CatalogDepth, Code, MemberName, Now, Report, Severity, Wait, Waiting};
 use tamada_wire::json;
 use tamada_wire::rest::{self, ClusterMode, StatusView, TimedFlags};
 
 use super::query::Query;
 use super::refresh::{Freshness, position_age_ms};
 use super::response::{ApiResponse, ContentType, ResponseBody};
-use super::route::{Read, Route};
-use super::{AgentHandle, Inquiry, Server, access, health, probe};
+use super::{AgentHandle, Server, access, health, probe, route, upgrade, why};
 use crate::metrics::Page;
+use crate::routes::{Handler, Read};
 
 const OPENAPI: &str = include_str!("../../openapi.yaml");
 
@@ -22,111 +22,116 @@ impl<D: AgentHandle> Server<D> {
     pub(super) async fn respond(&self, peer: access::Peer, request: Request<Incoming>) -> Response<ResponseBody> {
         let version = request.version();
         let policy = self.policy();
-        let response = match Route::of(request.method(), request.uri().path()) {
-            Route::Read(endpoint) => {
-                let requested_at = self.agent.now().mono;
-                match endpoint {
-                    Read::Status => self.refresher.refresh(&self.agent, Freshness::of_status).await,
-                    Read::Health => {
-                        self.refresher.refresh_health(&self.agent, &Query::parse(request.uri().query())).await
-                    }
-                    Read::Readiness => self.refresher.refresh(&self.agent, Freshness::of_health_check).await,
-                    Read::Metrics => self.refresher.refresh_metrics(&self.agent).await,
-                    Read::Liveness | Read::Cluster | Read::History | Read::Config | Read::Failsafe | Read::Why => {}
-                    Read::Progress | Read::OpenApi | Read::Upgrade => {}
-                }
-                self.handle_read(endpoint, &request, requested_at)
-            }
-            Route::Topology => Box::pin(self.topology(&request)).await,
-            Route::Watch => Box::pin(self.watch(&request)).await,
-            Route::Diagnostics => self.inquire(Inquiry::Diagnostics).await,
-            Route::Events => self.events(super::EventsRequest::List).await,
-            Route::HealthStatusOnly => {
+        let response = match route::find(request.method(), request.uri()) {
+            Some((route, handler)) => match access::check(&policy, &self.agent, peer, request.headers(), route).await {
+                Ok(()) => self.handle(*handler, peer, request).await.unwrap_or_else(|refusal| refusal),
+                Err(refusal) => refusal,
+            },
+            None if matches!(*request.method(), Method::HEAD | Method::OPTIONS) => {
                 self.refresher.refresh(&self.agent, Freshness::of_health_check).await;
                 ApiResponse::StatusOnly(self.health(&request).0)
             }
-            Route::Backups => self.backups(peer, Query::parse(request.uri().query()), request.headers()).await,
-            Route::Dashboard => self.dashboard(peer, request.uri().path(), request.headers()).await,
-            Route::Unsupported => ApiResponse::ErrorPage(StatusCode::NOT_IMPLEMENTED),
-            Route::Write(endpoint) => {
-                match access::check(&policy, &self.agent, peer, request.headers(), endpoint).await {
-                    Ok(()) => Box::pin(self.handle_write(endpoint, request)).await,
-                    Err(refusal) => refusal,
-                }
-            }
+            None => ApiResponse::ErrorPage(StatusCode::NOT_IMPLEMENTED),
         };
         response.into_response(version, &policy, self.date.at(self.agent.now().wall))
     }
 
-    fn handle_read(&self, endpoint: Read, request: &Request<Incoming>, requested_at: Mono) -> ApiResponse {
-        let (report, now) = (self.agent.report(), self.agent.now());
-        let view = StatusView::new(&report, now.mono);
-        let query = || Query::parse(request.uri().query());
-        match endpoint {
+    async fn handle(
+        &self,
+        handler: Handler,
+        peer: access::Peer,
+        request: Request<Incoming>,
+    ) -> Result<ApiResponse, ApiResponse> {
+        match handler {
+            Handler::Read(route) => Ok(self.read(route, peer, &request).await),
+            Handler::Write(route) => Box::pin(self.write(route, request)).await,
+            Handler::Service(route) => Box::pin(self.forward(route, request)).await,
+        }
+    }
+
+    async fn read(&self, route: Read, peer: access::Peer, request: &Request<Incoming>) -> ApiResponse {
+        let (agent, query) = (&self.agent, || Query::parse(request.uri().query()));
+        let status_only = |is_healthy| ApiResponse::StatusOnly(ApiResponse::health_status(is_healthy));
+        match route {
             Read::Health => {
+                self.refresher.refresh_health(agent, &query()).await;
                 let (status, body) = self.health(request);
                 ApiResponse::Body { status, content_type: ContentType::Json, body }
             }
-            Read::Liveness => ApiResponse::StatusOnly(ApiResponse::health_status(probe::is_alive(&report, now.mono))),
-            Read::Readiness => ApiResponse::StatusOnly(ApiResponse::health_status(probe::is_ready(&query(), &view))),
-            Read::Status => {
-                let (addresses, age) = (self.agent.virtual_ips(), position_age_ms(&report, requested_at));
-                let stale = self.agent.staleness();
-                if addresses.is_none() && age.is_none() && stale.is_none() {
-                    let body = self.status.body(&report, now);
-                    return ApiResponse::Body { status: StatusCode::OK, content_type: ContentType::Json, body };
-                }
-                let mut document = rest::status_document(&report, now.mono);
-                if let Some(addresses) = addresses {
-                    document["vip"] = addresses;
-                }
-                if let Some(why) = stale {
-                    document["stale"] = why.into();
-                }
-                if let Some(age) = age {
-                    document["xlog_age_ms"] = age.into();
-                }
-                ApiResponse::json(StatusCode::OK, &document)
+            Read::Liveness => status_only(probe::is_alive(&agent.report(), agent.now().mono)),
+            Read::Readiness => {
+                self.refresher.refresh(agent, Freshness::of_health_check).await;
+                status_only(probe::is_ready(&query(), &StatusView::new(&agent.report(), agent.now().mono)))
             }
-            Read::Progress => {
-                let mut document = rest::progress_document(self.agent.progress().as_ref());
-                let step = advancing_step(&report);
-                document["step"] = step.map(ToString::to_string).into();
-                if let Some(step) = step {
-                    document["step_name"] = step.wait.rule().step.into();
-                }
-                if report.diagnosis.code == Code::StepStalled {
-                    document["stalled"] = report.diagnosis.cause.clone().into();
-                }
-                ApiResponse::json(StatusCode::OK, &document)
-            }
-            Read::Cluster => cluster(&report, &view),
-            Read::Upgrade => super::upgrade::show(&report),
-            Read::History => history(&report),
-            Read::Config => config(&report),
-            Read::Failsafe => failsafe(&report),
+            Read::Status => self.status().await,
+            Read::Metrics => self.metrics().await,
+            Read::Progress => self.progress(),
+            Read::Cluster => cluster(&agent.report(), agent.now()),
+            Read::UpgradeState => upgrade::show(&agent.report()),
+            Read::History => history(&agent.report()),
+            Read::Config => config(&agent.report()),
+            Read::FailsafeMembers => failsafe(&agent.report()),
             Read::Why => {
-                super::why::respond(&report, self.agent.progress(), self.agent.voter_problem(), self.agent.citus(), now)
+                why::respond(&agent.report(), agent.progress(), agent.voter_problem(), agent.citus(), agent.now())
             }
             Read::OpenApi => {
                 let body = Bytes::from_static(OPENAPI.as_bytes());
                 ApiResponse::Body { status: StatusCode::OK, content_type: ContentType::Other("application/yaml"), body }
             }
-            Read::Metrics => {
-                let labels = [("scope", report.scope.as_str()), ("name", report.name.as_str())];
-                let mut page = Page::new(rest::metrics_text(&report, now.mono), &labels);
-                self.agent.add_metrics(&mut page);
-                let body = page.into_text().into();
-                ApiResponse::Body { status: StatusCode::OK, content_type: ContentType::Metrics, body }
-            }
+            Read::Topology => Box::pin(self.topology(request)).await,
+            Read::Watch => Box::pin(self.watch(request)).await,
+            Read::BackupsOnly => self.backups(CatalogDepth::BackupsOnly).await,
+            Read::Backups => self.backups(CatalogDepth::WithArchive).await,
+            Read::AllRepositories => self.backups(CatalogDepth::AllRepositories).await,
+            Read::Dashboard => self.dashboard(peer, request.uri().path(), request.headers()).await,
         }
     }
 
-    pub(super) async fn inquire(&self, inquiry: Inquiry) -> ApiResponse {
-        match self.agent.inquire(inquiry).await {
-            Some(document) => ApiResponse::json(StatusCode::OK, &document),
-            None => ApiResponse::ErrorPage(StatusCode::NOT_IMPLEMENTED),
+    async fn status(&self) -> ApiResponse {
+        let requested_at = self.agent.now().mono;
+        self.refresher.refresh(&self.agent, Freshness::of_status).await;
+        let (report, now) = (self.agent.report(), self.agent.now());
+        let (addresses, age) = (self.agent.virtual_ips(), position_age_ms(&report, requested_at));
+        let stale = self.agent.staleness();
+        if addresses.is_none() && age.is_none() && stale.is_none() {
+            let body = self.status.body(&report, now);
+            return ApiResponse::Body { status: StatusCode::OK, content_type: ContentType::Json, body };
         }
+        let mut document = rest::status_document(&report, now.mono);
+        if let Some(addresses) = addresses {
+            document["vip"] = addresses;
+        }
+        if let Some(why) = stale {
+            document["stale"] = why.into();
+        }
+        if let Some(age) = age {
+            document["xlog_age_ms"] = age.into();
+        }
+        ApiResponse::json(StatusCode::OK, &document)
+    }
+
+    fn progress(&self) -> ApiResponse {
+        let report = self.agent.report();
+        let mut document = rest::progress_document(self.agent.progress().as_ref());
+        let step = advancing_step(&report);
+        document["step"] = step.map(ToString::to_string).into();
+        if let Some(step) = step {
+            document["step_name"] = step.wait.rule().step.into();
+        }
+        if report.diagnosis.code == Code::StepStalled {
+            document["stalled"] = report.diagnosis.cause.clone().into();
+        }
+        ApiResponse::json(StatusCode::OK, &document)
+    }
+
+    async fn metrics(&self) -> ApiResponse {
+        self.refresher.refresh_metrics(&self.agent).await;
+        let (report, now) = (self.agent.report(), self.agent.now());
+        let labels = [("scope", report.scope.as_str()), ("name", report.name.as_str())];
+        let mut page = Page::new(rest::metrics_text(&report, now.mono), &labels);
+        self.agent.add_metrics(&mut page);
+        let body = page.into_text().into();
+        ApiResponse::Body { status: StatusCode::OK, content_type: ContentType::Metrics, body }
     }
 
     /// The status code and body of a health check.
@@ -145,8 +150,8 @@ impl<D: AgentHandle> Server<D> {
 }
 
 /// A stale view would misreport the other members, so it gives 503. Patroni also fails this request without the DCS.
-fn cluster(report: &Report, view: &StatusView) -> ApiResponse {
-    match report.cluster.as_deref().filter(|_| view.is_fresh()) {
+fn cluster(report: &Report, now: Now) -> ApiResponse {
+    match report.cluster.as_deref().filter(|_| StatusView::new(report, now.mono).is_fresh()) {
         Some(cluster) => {
             let document = rest::cluster_document(cluster, &report.scope, ClusterMode::of_report(report));
             ApiResponse::json(StatusCode::OK, &document)

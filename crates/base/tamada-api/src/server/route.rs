@@ -1,170 +1,81 @@
-//! Maps a method and path to an endpoint.
+//! Finds the route of a request.
 
-use hyper::Method;
-use tamada_wire::backup_trial::BACKUP_TRIAL_PATH;
-use tamada_wire::diagnostics::{DIAGNOSTICS_PATH, SETTINGS_PATH};
-use tamada_wire::equivalence::EQUIVALENCE_PATH;
-use tamada_wire::events::{EVENTS_PATH, NOTIFY_TEST_PATH};
+use hyper::{Method, Uri};
 
-use super::Inquiry;
+use super::query::Query;
+use crate::routes::{self, Handler, Route};
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Route {
-    Read(Read),
-    Write(Write),
-    /// A read that runs pgBackRest.
-    Backups,
-    /// `GET /tamada/diagnostics`, which is not served from the report.
-    Diagnostics,
-    Events,
-    /// A read that waits for the DCS.
-    Topology,
-    /// A read that waits for a change.
-    Watch,
-    /// `GET /ui`, and every path below it.
-    Dashboard,
-    /// HEAD and OPTIONS: only the status code of the health check.
-    HealthStatusOnly,
-    /// 501
-    Unsupported,
+/// As in Patroni, only the first segment of the path counts, except below `/tamada`: `/patroni/x` is `/patroni`.
+pub(super) fn find(method: &Method, uri: &Uri) -> Option<&'static (Route, Handler)> {
+    let path = uri.path().trim_matches('/');
+    let name = path.split('/').next().filter(|segment| *segment != "tamada").unwrap_or(path);
+    let has = |(key, value): (&str, &str)| Query::parse(uri.query()).get(key) == Some(value);
+    let named = |name: &str| {
+        routes::ALL.iter().filter(|(route, _)| route.method == *method).find(|(route, _)| {
+            let rest = route.path[1..].strip_prefix(name);
+            rest.is_some_and(|rest| rest.is_empty() || parameter(rest).is_some_and(has))
+        })
+    };
+    // The root is the health check.
+    named(name).or_else(|| named(""))
 }
 
-/// Read endpoints need no authentication and are served from the report.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Read {
-    /// Also every unknown path, which gets 503 as in Patroni.
-    Health,
-    Liveness,
-    Readiness,
-    Status,
-    Progress,
-    Cluster,
-    History,
-    Config,
-    Metrics,
-    Failsafe,
-    Why,
-    Upgrade,
-    OpenApi,
-}
-
-/// Write endpoints are subject to access control.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Write {
-    PatchConfig,
-    PutConfig,
-    Reload,
-    Restart,
-    CancelRestart,
-    Reinitialize,
-    Switchover,
-    CancelSwitchover,
-    Beside,
-    Failover,
-    /// Changes nothing, but reveals what only operators should know.
-    Inquire(Inquiry),
-    Failsafe,
-    Citus,
-    Pitr,
-    Upgrade,
-    MergeEvents,
-    VipConnections,
-    NotifyTest,
-    /// Changes nothing either.
-    Hba,
-    BackupTrial,
-    TryParameters,
-    /// A read of database files.
-    Manifest,
-}
-
-impl Route {
-    /// Only the method and the first path segment count: `/patroni/x` is `/patroni`.
-    pub fn of(method: &Method, path: &str) -> Self {
-        let segment = path.trim_start_matches('/').split('/').next().unwrap_or_default();
-        let write = match (method.as_str(), segment) {
-            ("GET", "tamada") if path.trim_matches('/') == "tamada/why" => return Route::Read(Read::Why),
-            ("GET", "tamada") if path.trim_matches('/') == "tamada/backups" => return Route::Backups,
-            ("GET", _) if path == DIAGNOSTICS_PATH => return Route::Diagnostics,
-            ("GET", "tamada") if path.trim_matches('/') == "tamada/progress" => return Route::Read(Read::Progress),
-            ("GET", "tamada") if path.trim_matches('/') == "tamada/openapi.yaml" => return Route::Read(Read::OpenApi),
-            ("GET", _) if path == EVENTS_PATH => return Route::Events,
-            ("GET", "tamada") if path.trim_matches('/') == "tamada/upgrade" => return Route::Read(Read::Upgrade),
-            ("GET", _) if path == "/tamada/topology" => return Route::Topology,
-            ("GET", _) if path == "/tamada/watch" => return Route::Watch,
-            ("GET", "ui") => return Route::Dashboard,
-            ("GET", segment) => return Route::Read(Read::of(segment)),
-            ("HEAD" | "OPTIONS", _) => return Route::HealthStatusOnly,
-            ("PATCH", "config") => Write::PatchConfig,
-            ("PUT", "config") => Write::PutConfig,
-            ("POST", "reload") => Write::Reload,
-            ("POST", "restart") => Write::Restart,
-            ("DELETE", "restart") => Write::CancelRestart,
-            ("POST", "reinitialize") => Write::Reinitialize,
-            ("POST", "switchover") => Write::Switchover,
-            ("DELETE", "switchover") => Write::CancelSwitchover,
-            ("POST", "failover") => Write::Failover,
-            ("POST", "tamada") if path.trim_matches('/') == "tamada/beside" => Write::Beside,
-            ("POST", "citus" | "mpp") => Write::Citus,
-            ("POST", "failsafe") => Write::Failsafe,
-            ("POST", "tamada") if path.trim_matches('/') == "tamada/pitr" => Write::Pitr,
-            ("POST", "tamada") if path.trim_matches('/') == "tamada/upgrade" => Write::Upgrade,
-            ("POST", "tamada") if path.trim_matches('/') == "tamada/hba" => Write::Hba,
-            ("POST", "tamada") if path.trim_matches('/') == "tamada/vip" => Write::VipConnections,
-            ("POST", _) if path == BACKUP_TRIAL_PATH => Write::BackupTrial,
-            ("POST", _) if path == DIAGNOSTICS_PATH => Write::Inquire(Inquiry::FullDiagnostics),
-            ("POST", _) if path == SETTINGS_PATH => Write::Inquire(Inquiry::Settings),
-            ("POST", _) if path == EQUIVALENCE_PATH => Write::Inquire(Inquiry::Equivalence),
-            ("POST", _) if path == "/tamada/parameters" => Write::TryParameters,
-            ("POST", _) if path == EVENTS_PATH => Write::MergeEvents,
-            ("POST", _) if path == NOTIFY_TEST_PATH => Write::NotifyTest,
-            ("POST", _) if path == "/tamada/upgrade/manifest" => Write::Manifest,
-            _ => return Route::Unsupported,
-        };
-        Route::Write(write)
-    }
-}
-
-impl Read {
-    fn of(segment: &str) -> Self {
-        match segment {
-            "liveness" => Read::Liveness,
-            "readiness" => Read::Readiness,
-            "patroni" => Read::Status,
-            "cluster" => Read::Cluster,
-            "history" => Read::History,
-            "config" => Read::Config,
-            "metrics" => Read::Metrics,
-            "failsafe" => Read::Failsafe,
-            _ => Read::Health,
-        }
-    }
+/// `?fresh=true` → `("fresh", "true")`
+fn parameter(query: &str) -> Option<(&str, &str)> {
+    query.strip_prefix('?')?.split_once('=')
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::routes::{Read, Service, Write};
+
+    fn handler(method: &str, target: &str) -> Option<Handler> {
+        find(&method.parse().unwrap(), &target.parse().unwrap()).map(|(_, handler)| *handler)
+    }
 
     #[test]
     fn method_and_first_segment_decide() {
         for (method, path, route) in [
-            ("GET", "/", Route::Read(Read::Health)),
-            ("GET", "/nonsense", Route::Read(Read::Health)),
-            ("GET", "/patroni/x", Route::Read(Read::Status)),
-            ("GET", "//cluster", Route::Read(Read::Cluster)),
-            ("GET", "/switchover", Route::Read(Read::Health)),
-            ("GET", "/tamada/why", Route::Read(Read::Why)),
-            ("HEAD", "/liveness", Route::HealthStatusOnly),
-            ("OPTIONS", "/primary", Route::HealthStatusOnly),
-            ("PATCH", "/config", Route::Write(Write::PatchConfig)),
-            ("DELETE", "/switchover", Route::Write(Write::CancelSwitchover)),
-            ("DELETE", "/config", Route::Unsupported),
-            ("POST", "/", Route::Unsupported),
-            ("POST", "/patroni", Route::Unsupported),
-            ("BREW", "/primary", Route::Unsupported),
+            ("GET", "/", Some(Handler::Read(Read::Health))),
+            ("GET", "/nonsense", Some(Handler::Read(Read::Health))),
+            ("GET", "/patroni/x", Some(Handler::Read(Read::Status))),
+            ("GET", "//cluster", Some(Handler::Read(Read::Cluster))),
+            ("GET", "/clust", Some(Handler::Read(Read::Health))),
+            ("GET", "/switchover", Some(Handler::Read(Read::Health))),
+            ("GET", "/tamada/why", Some(Handler::Read(Read::Why))),
+            ("GET", "/tamada/why/", Some(Handler::Read(Read::Why))),
+            ("GET", "/tamada/why/x", Some(Handler::Read(Read::Health))),
+            ("PATCH", "/config", Some(Handler::Write(Write::PatchConfig))),
+            ("DELETE", "/switchover", Some(Handler::Write(Write::CancelSwitchover))),
+            ("DELETE", "/config", None),
+            ("POST", "/", None),
+            ("POST", "/patroni", None),
+            ("POST", "/tamada", None),
+            ("BREW", "/primary", None),
         ] {
-            let method = Method::from_bytes(method.as_bytes()).unwrap();
-            assert_eq!(Route::of(&method, path), route, "{method} {path}");
+            assert_eq!(handler(method, path), route, "{method} {path}");
+        }
+    }
+
+    #[test]
+    fn the_query_selects_among_the_routes_of_a_path() {
+        for (method, target, route) in [
+            ("GET", "/tamada/backups?repos=all&archive=false", Handler::Read(Read::BackupsOnly)),
+            ("GET", "/tamada/backups?archive=true&repos=all", Handler::Read(Read::AllRepositories)),
+            ("GET", "/tamada/backups?archive=true&archive=false", Handler::Read(Read::Backups)),
+            ("POST", "/tamada/diagnostics?slow=true&fresh=true", Handler::Service(Service::FreshDiagnostics)),
+            ("POST", "/tamada/diagnostics?fresh=false", Handler::Service(Service::FullDiagnostics)),
+            ("GET", "/tamada/diagnostics?fresh=true", Handler::Service(Service::Diagnostics)),
+        ] {
+            assert_eq!(handler(method, target), Some(route), "{method} {target}");
+        }
+    }
+
+    #[test]
+    fn no_route_hides_a_later_one() {
+        for (route, own) in routes::ALL {
+            assert_eq!(handler(route.method.as_str(), route.path), Some(*own));
         }
     }
 }

@@ -2,6 +2,7 @@
 //! never a program or a path.
 
 use hyper::StatusCode;
+use serde::Serialize;
 use serde_json::Value;
 use tamada_model::{
     CatalogDepth, Document, MemberName, PgMajor, Report, Request, ReserveChoice, Restorability, UpgradeOptions,
@@ -12,6 +13,41 @@ use tamada_wire::keys::upgrade_object;
 use super::pitr::field;
 use super::response::ApiResponse;
 use super::{AgentHandle, Server};
+use crate::routes::Body;
+
+/// The body as a client writes it, and `parse` reads it. [`UpgradeRequest`] describes the actions.
+#[derive(Serialize)]
+#[serde(tag = "action", rename_all = "snake_case")]
+pub enum UpgradeBody {
+    Start(UpgradeFields),
+    Abort { id: u64 },
+    Rollback { id: u64 },
+    Finalize { id: u64 },
+    UpdateExtensions { id: u64 },
+    KeepExtensions { id: u64 },
+}
+
+/// Released agents refuse an unknown field, so a new one must be skipped while it has its default.
+#[derive(Clone, Default, Serialize)]
+pub struct UpgradeFields {
+    pub to: i64,
+    /// A member's name, `false` for no reserve, or null for the agent's choice.
+    pub reserve: Value,
+    pub without_backup: bool,
+    pub drop_logical_slots: bool,
+    pub update_extensions: bool,
+    pub check_only: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub after_check: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub dry_run: bool,
+}
+
+impl Body for UpgradeBody {
+    fn only_asks(&self) -> bool {
+        matches!(self, Self::Start(start) if start.dry_run || start.check_only)
+    }
+}
 
 const START_FIELDS: [&str; 9] = [
     "action",
@@ -117,6 +153,27 @@ mod tests {
     use tamada_wire::fixture;
 
     use super::*;
+
+    #[test]
+    fn every_field_of_a_client_is_read() {
+        let body = UpgradeBody::Start(UpgradeFields {
+            to: 18,
+            reserve: false.into(),
+            without_backup: true,
+            drop_logical_slots: true,
+            update_extensions: true,
+            check_only: true,
+            after_check: true,
+            dry_run: true,
+        });
+        let (member, from, to) = (MemberName::new("a"), PgMajor::of(15), PgMajor::of(18));
+        let parsed = parse(&fixture::object(json!(body)), &member, Some(from));
+        let options =
+            UpgradeOptions { check_only: true, after_check: true, drop_logical_slots: true, update_extensions: true };
+        let reserve = ReserveChoice::None;
+        let start = UpgradeStart { member, from, to, options, reserve, needs_reserve: false, dry_run: true };
+        assert_eq!(parsed, Ok(UpgradeRequest::Start(start)));
+    }
 
     #[test]
     fn invalid_requests_are_refused() {

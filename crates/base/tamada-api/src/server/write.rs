@@ -1,4 +1,4 @@
-//! The write endpoints: `/config`, `/reload`, `/restart`, `/reinitialize` and `/failsafe`.
+//! The write routes. Those of a point-in-time recovery, an upgrade and a switchover have their own modules.
 //!
 //! This module validates the request body. The agent decides whether the request can be carried out, and its reply is
 //! returned unchanged.
@@ -17,25 +17,17 @@ use tamada_wire::rest;
 use tamada_wire::time::{self, Parsed};
 use tokio::time::timeout;
 
-use super::body::{self, Presence};
-use super::query::Query;
 use super::response::ApiResponse;
-use super::route::Write;
-use super::{AgentHandle, Inquiry, Server};
+use super::{AgentHandle, Server, body};
+use crate::routes::{Presence, Service, Write};
 
 /// The agent's own timeouts are all shorter, so this one expires only if the agent hangs.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl<D: AgentHandle> Server<D> {
-    pub(super) async fn handle_write(&self, endpoint: Write, request: HttpRequest<Incoming>) -> ApiResponse {
-        match self.dispatch(endpoint, request).await {
-            Ok(response) | Err(response) => response,
-        }
-    }
-
-    async fn dispatch(&self, endpoint: Write, request: HttpRequest<Incoming>) -> Result<ApiResponse, ApiResponse> {
-        let agent_request = match endpoint {
+    pub(super) async fn write(&self, route: Write, request: HttpRequest<Incoming>) -> Result<ApiResponse, ApiResponse> {
+        let agent_request = match route {
             Write::PatchConfig => Request::PatchConfig(body::read(request, Presence::Required).await?),
             Write::PutConfig => Request::PutConfig(body::read(request, Presence::Required).await?),
             Write::Reload => Request::Reload,
@@ -54,9 +46,6 @@ impl<D: AgentHandle> Server<D> {
                 let fields = body::read(request, Presence::Required).await?;
                 return self.change_leader(FailoverKind::ManualFailover, &fields).await;
             }
-            Write::Citus => {
-                return Ok(self.agent.citus_event(body::read(request, Presence::Optional).await?).await.into());
-            }
             Write::Upgrade if self.agent.citus().is_some() => {
                 return Err(ApiResponse::text(StatusCode::CONFLICT, NO_UPGRADE));
             }
@@ -65,17 +54,7 @@ impl<D: AgentHandle> Server<D> {
             }
             Write::Upgrade => return self.upgrade(&body::read(request, Presence::Required).await?).await,
             Write::Pitr => return self.pitr(&body::read(request, Presence::Required).await?).await,
-            Write::Inquire(Inquiry::FullDiagnostics) => {
-                return Ok(self.inquire(diagnostics_inquiry(&Query::parse(request.uri().query()))).await);
-            }
-            Write::Inquire(inquiry) => return Ok(self.inquire(inquiry).await),
-            Write::MergeEvents => return Ok(self.merge_events(body::read(request, Presence::Required).await?).await),
-            Write::NotifyTest => return Ok(self.events(super::EventsRequest::NotifyTest).await),
-            Write::Hba => return self.hba(&body::read(request, Presence::Optional).await?).await,
-            Write::VipConnections => return self.vip_connections(body::read(request, Presence::Required).await?),
-            Write::BackupTrial => return Ok(self.backup_trial(body::read(request, Presence::Required).await?).await),
-            Write::TryParameters => return self.try_parameters(&body::read(request, Presence::Required).await?).await,
-            Write::Manifest => return Ok(self.manifest(&body::read(request, Presence::Required).await?).await),
+            Write::Manifest => return Ok(self.manifest(body::read(request, Presence::Required).await?).await),
             Write::CancelSwitchover => Request::ClearFailover,
             Write::Failsafe if !self.agent.report().failsafe_mode => {
                 return Err(ApiResponse::ErrorPage(StatusCode::BAD_GATEWAY));
@@ -88,25 +67,17 @@ impl<D: AgentHandle> Server<D> {
         Ok(self.submit(agent_request).await)
     }
 
-    async fn try_parameters(&self, fields: &Document) -> Result<ApiResponse, ApiResponse> {
-        let Ok(request) = serde_json::from_value(fields.clone().into()) else {
-            return Err(ApiResponse::text(StatusCode::BAD_REQUEST, "parameters must be an object"));
+    pub(super) async fn forward(
+        &self,
+        route: Service,
+        request: HttpRequest<Incoming>,
+    ) -> Result<ApiResponse, ApiResponse> {
+        let fields = match route.presence() {
+            Some(presence) => body::read(request, presence).await?,
+            None => Document::new(),
         };
-        match timeout(REPLY_TIMEOUT, self.agent.try_parameters(request)).await {
-            Ok(response) => Ok(ApiResponse::json(StatusCode::OK, &serde_json::json!(response))),
-            Err(_) => Err(ApiResponse::text(StatusCode::GATEWAY_TIMEOUT, "the check timed out")),
-        }
-    }
-
-    async fn hba(&self, fields: &Document) -> Result<ApiResponse, ApiResponse> {
-        let rules = fields.get("rules").cloned().map(serde_json::from_value).transpose();
-        let rules = rules.map_err(|_| ApiResponse::text(StatusCode::BAD_REQUEST, "rules must be a list of strings"))?;
-        Ok(ApiResponse::json(StatusCode::OK, &serde_json::json!(self.agent.hba(rules).await)))
-    }
-
-    fn vip_connections(&self, fields: Document) -> Result<ApiResponse, ApiResponse> {
-        let update = serde_json::from_value(fields.into()).map_err(|error| bad_request(error.to_string()))?;
-        Ok(self.agent.vip_connections(&update).into())
+        let request = route.parse(fields.into())?;
+        Ok(self.agent.answer(request).await.into())
     }
 
     pub(super) async fn submit(&self, agent_request: Request) -> ApiResponse {
@@ -215,14 +186,6 @@ fn seconds(value: &Value) -> Result<u64, ApiResponse> {
 fn reinitialize(fields: &Document) -> Reinitialize {
     let on = |key: &str| fields.get(key).and_then(boolean).unwrap_or(false);
     Reinitialize { force: on("force"), from_leader: on("from_leader") || on("from-leader") }
-}
-
-fn diagnostics_inquiry(query: &Query) -> Inquiry {
-    match ["fresh", "slow"].map(|name| query.get(name) == Some("true")) {
-        [true, _] => Inquiry::FreshDiagnostics,
-        [false, true] => Inquiry::SlowDiagnostics,
-        [false, false] => Inquiry::FullDiagnostics,
-    }
 }
 
 #[cfg(test)]

@@ -110,7 +110,7 @@ async fn credentials_are_sent_only_with_writes() {
     with_password().get(&url, TIMEOUT).await.expect("a response");
     assert!(!pending.await.expect("a request").to_lowercase().contains("authorization"));
     let (url, pending) = one_shot_server("HTTP/1.0 200 OK\r\n\r\n").await;
-    let call = Call { method: Method::POST, url, body: Some("{}".into()) };
+    let call = Call { method: Method::POST, url, body: Some("{}".into()), has_password: true };
     with_password().send(call, TIMEOUT).await.expect("a response");
     let request = pending.await.expect("a request").to_lowercase();
     assert!(request.starts_with("post /patroni http/1.1\r\n"), "{request}");
@@ -135,7 +135,7 @@ async fn errors_distinguish_not_sent_from_no_response() {
 async fn client_and_server_interoperate() {
     let mut server = start(fixture::leader());
     let url = format!("http://{}/config", server.address);
-    let call = Call { method: Method::PATCH, url, body: Some("{\"ttl\": 20}".into()) };
+    let call = Call { method: Method::PATCH, url, body: Some("{\"ttl\": 20}".into()), has_password: true };
     let pending = tokio::spawn(async move { Client::default().send(call, TIMEOUT).await });
     server.reply_to_next(Reply::text(200, "done")).await;
     let received = pending.await.expect("no panic").expect("a response");

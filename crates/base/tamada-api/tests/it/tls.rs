@@ -63,7 +63,12 @@ async fn health(client: &Client, address: SocketAddr) -> Result<u16, CallError> 
 
 /// `POST /reload`, which the agent accepts if it gets that far.
 async fn reload(client: &Client, server: &mut TestServer) -> Result<String, CallError> {
-    let call = Call { method: Method::POST, url: format!("https://{}/reload", server.address), body: None };
+    let call = Call {
+        method: Method::POST,
+        url: format!("https://{}/reload", server.address),
+        body: None,
+        has_password: true,
+    };
     let agent = async {
         server.reply_to_next(Reply::text(202, "reload scheduled")).await;
         std::future::pending().await

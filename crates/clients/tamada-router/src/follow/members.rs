@@ -16,7 +16,7 @@ use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use serde_json::Value;
 use tamada_api::client::{CallError, Client};
-use tamada_api::server::TOPOLOGY_TIMEOUT;
+use tamada_api::routes;
 use tamada_os::locked;
 use tamada_wire::rest::{MemberStatus, TopologyDocument};
 
@@ -27,7 +27,7 @@ use super::source::Reading;
 
 /// The next member is asked too if the previous one has not answered within this time.
 const NEXT_AFTER: Duration = Duration::from_millis(50);
-const TIMEOUT: Duration = TOPOLOGY_TIMEOUT.saturating_add(Duration::from_secs(1));
+const TIMEOUT: Duration = routes::Topology::ROUTE.timeout;
 
 pub struct Members {
     client: Client,
@@ -109,10 +109,11 @@ pub async fn try_members(client: &Client, scope: &str, urls: &[String]) -> Vec<R
 }
 
 async fn ask(client: &Client, scope: &str, url: &str) -> Result<TopologyDocument, MemberError> {
-    let (status, body) = get(client, &format!("{url}/tamada/topology")).await?;
+    let (status, body) = get(client, &format!("{url}{}", routes::Topology::ROUTE.path)).await?;
     let document = match TopologyDocument::parse(&body) {
         None if MemberStatus::of(&body).scope.is_some() => {
-            TopologyDocument::parse_legacy(&body, &get(client, &format!("{url}/cluster")).await?.1)
+            let (_, cluster) = get(client, &format!("{url}{}", routes::Cluster::ROUTE.path)).await?;
+            TopologyDocument::parse_legacy(&body, &cluster)
         }
         document => document,
     };

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use serde_json::Value;
 use tamada_api::client::Client;
+use tamada_api::routes::{self, Route};
 use tamada_api::server::WATCH_TIMEOUT;
 use tamada_model::Mono;
 
 use super::check::base_url;
 use super::pace::MIN_INTERVAL;
 
-const TIMEOUT: Duration = WATCH_TIMEOUT.saturating_add(Duration::from_secs(5));
 /// A member at its limit of connections closes an open request for each new one, so a retry must not follow at once.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -39,11 +39,12 @@ impl ClusterWatch {
 
     pub fn begin(&mut self, client: Client, api_url: &str, now: Mono) -> impl Future<Output = Answer> + use<> {
         self.is_running = true;
-        let url = format!("{}/tamada/watch?version={}", base_url(api_url), self.version.as_deref().unwrap_or_default());
+        let Route { path, timeout, .. } = routes::Watch::ROUTE;
+        let url = format!("{}{path}?version={}", base_url(api_url), self.version.as_deref().unwrap_or_default());
         let pause = now.until(self.not_before);
         async move {
             tokio::time::sleep(pause).await;
-            let Ok(response) = client.poll(&url, TIMEOUT).await else { return Answer::Failed };
+            let Ok(response) = client.poll(&url, timeout).await else { return Answer::Failed };
             let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
             let Some(version) = body["version"].as_str() else { return Answer::Unsupported };
             Answer::Version { version: version.to_owned(), is_stopping: body["stopping"] == true }

@@ -1,27 +1,22 @@
 //! `backups`: lists the pgBackRest backups and the ranges that can be restored, as a member sees them.
 
-use std::time::Duration;
-
-use hyper::Method;
-use serde_json::Value;
+use tamada_api::client::RouteError;
+use tamada_api::routes;
 use tamada_config::yaml;
 use tamada_model::{
     Backup, BackupFiles, Catalog, Cluster, FormerBackup, Member, MemberName, Restorability, RestorableRange, Timeline,
     Uncovered,
 };
 use tamada_wire::backup_tasks::{BackupTasks, Task};
-use tamada_wire::backups::{catalog_json, parse_catalog};
+use tamada_wire::backups::catalog_json;
 use tamada_wire::json;
-use tamada_wire::rest::MemberStatus;
 
 use crate::cli::{Args, CLUSTER, MEMBER};
-use crate::context::{Context, Request};
+use crate::context::Context;
 use crate::failure::Failure;
 use crate::format::{EmptyCells, Format, Sheet};
 use crate::selection;
 
-/// A member gives pgBackRest a minute.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(70);
 const FOREIGN: &str = "another cluster's";
 
 pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
@@ -109,20 +104,15 @@ async fn fetch_from_any(ctx: &Context, cluster: &Cluster, named: Option<&str>) -
 
 /// Reads the repository through a member. The error is a message that does not name the member.
 async fn fetch(ctx: &Context, member: &Member) -> Result<Catalog, String> {
-    let path = "/tamada/backups?repos=all";
-    let request = Request { method: Method::GET, path, body: None, timeout: REQUEST_TIMEOUT };
-    let response = ctx.call(member, request).await.map_err(|error| error.to_string())?;
-    let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
-    parse_catalog(&body).ok_or_else(|| match body["error"].as_str() {
-        Some(error) => error.to_owned(),
-        // Patroni treats an unknown path as a health check.
-        None if MemberStatus::of(&body).patroni_version.is_some() => {
-            "it runs Patroni or an older Tamada, which cannot list backups".into()
+    ctx.ask(member, routes::AllRepositories::request()).await.map_err(|error| match error {
+        RouteError::NoResponse(error) => error.to_string(),
+        RouteError::Unsupported => format!("{error}, which cannot list backups"),
+        RouteError::Denied(response) => {
+            format!("{}: the listing needs the same access as a write", response.text.trim())
         }
-        None if matches!(response.status, 401 | 403) => {
-            format!("{}: the listing needs the same access as a write", String::from_utf8_lossy(&response.body).trim())
+        RouteError::Failed(response) | RouteError::Malformed(response, _) => {
+            response.error().unwrap_or_else(|| format!("unexpected response with status {}", response.status))
         }
-        None => format!("unexpected response with status {}", response.status),
     })
 }
 

@@ -5,25 +5,24 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use hyper::Method;
 use serde_json::{Value, json};
+use tamada_api::client::RouteError;
+use tamada_api::routes;
 use tamada_config::backup_repository::{set_up, set_up_verification, url};
 use tamada_config::secrets::{Entry, Keys, Name, Sealed};
 use tamada_dcs::Change;
 use tamada_model::{Action, Document, Member, MemberName, RepositoryUrl, shell_word};
 use tamada_wire::backup_tasks::{BackupTasks, Task};
-use tamada_wire::backup_trial::{BACKUP_TRIAL_PATH, TrialRequest, TrialResponse, TrialStep};
+use tamada_wire::backup_trial::{TrialRequest, TrialResponse, TrialStep};
 
 use super::{backup, config_key, reload, restart};
 use crate::cli::{Args, CLUSTER, FORCE, REPO, ROLLING, S3_KEY, S3_TOKEN};
-use crate::context::{Context, Request};
+use crate::context::Context;
 use crate::failure::Failure;
 use crate::follower::{Follower, LastLine, Poll};
 use crate::members::NamedCluster;
 use crate::{claim, secrets, selection};
 
-/// A member gives pgBackRest up to a minute.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(70);
 const REPEAT: &str = "run the command again; it continues where it stopped";
 const OLDER: &str = "it runs Patroni or an older Tamada\nHint: upgrade it first";
 
@@ -297,15 +296,14 @@ async fn ask(ctx: &Context, member: &Member, request: &TrialRequest) -> Result<P
 
 /// A failed trial is an error too. The error is a message that does not name the member.
 async fn call(ctx: &Context, member: &Member, request: &TrialRequest) -> Result<TrialResponse, String> {
-    let body = json!(request);
-    let request =
-        Request { method: Method::POST, path: BACKUP_TRIAL_PATH, body: Some(&body), timeout: REQUEST_TIMEOUT };
-    let response = ctx.call(member, request).await.map_err(|error| format!("it does not respond: {error}"))?;
-    match serde_json::from_slice(&response.body) {
+    match ctx.ask(member, routes::BackupTrial::request(request)).await {
         Ok(TrialResponse::Failed { reason }) => Err(reason),
         Ok(response) => Ok(response),
-        Err(_) if response.status == 501 => Err(OLDER.to_owned()),
-        Err(_) => Err(format!("it responded with status {}: {}", response.status, response.text())),
+        Err(RouteError::NoResponse(error)) => Err(format!("it does not respond: {error}")),
+        Err(RouteError::Unsupported) => Err(OLDER.to_owned()),
+        Err(RouteError::Denied(response) | RouteError::Failed(response) | RouteError::Malformed(response, _)) => {
+            Err(format!("it responded with status {}: {}", response.status, response.text))
+        }
     }
 }
 

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use hyper::Method;
 use serde_json::{Map, Value, json};
+use tamada_api::routes;
 use tamada_model::{Cluster, Member, MemberName, Role, document};
 
 use super::operation::{PHASE_TIMEOUT, Steps};
 use crate::cli::{Args, CLUSTER, HOST, PORT, PRIMARY_SLOT_NAME, RESTORE_COMMAND};
 use crate::clock;
-use crate::context::{Context, Request};
+use crate::context::Context;
 use crate::failure::Failure;
 use crate::follower::{Follower, Poll};
 use crate::format::Format;
@@ -17,8 +17,6 @@ use crate::members::{self, Columns, NamedCluster};
 use crate::outcome::{describe_call_error, warnings};
 use crate::selection;
 
-/// The member reads the configuration and then writes it. Each step may take `retry_timeout`, 10 s by default.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const LINE_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -107,8 +105,7 @@ async fn change_role(ctx: &mut Context, args: &Args, action: Action, patch: &Val
 
 async fn configure(ctx: &Context, named: &NamedCluster, leader: &MemberName, patch: &Value) -> Result<(), String> {
     let member = named.cluster.member(leader).ok_or("the leader has no member key")?;
-    let request = Request { method: Method::PATCH, path: "/config", body: Some(patch), timeout: REQUEST_TIMEOUT };
-    let response = ctx.call(member, request).await.map_err(describe_call_error)?;
+    let response = ctx.call(member, routes::PatchConfig::request(patch)).await.map_err(describe_call_error)?;
     match response.status {
         200 => Ok(()),
         status => {

@@ -5,9 +5,9 @@ mod witnesses;
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
-use tamada_api::client::Client;
-use tamada_api::client::events::EventsError;
 use tamada_api::client::member::endpoint;
+use tamada_api::client::{Request, RouteError};
+use tamada_api::routes;
 use tamada_config::yaml;
 use tamada_model::MemberName;
 use tamada_wire::events::{Event, EventList, TestResult, one_line, word};
@@ -23,7 +23,7 @@ use crate::format::{EmptyCells, Format, Sheet};
 pub(super) async fn read(ctx: &mut Context, args: &Args) -> Result<EventList, Failure> {
     let scope = ctx.scope(args.text(CLUSTER))?;
     let (mut list, mut failures) = (None::<EventList>, Vec::new());
-    for (name, response) in ask_all(ctx, args, |client, url| async move { client.events(&url, None).await }).await? {
+    for (name, response) in ask_all(ctx, args, routes::Events::request).await? {
         match response {
             Ok(theirs) if theirs.scope == scope => list = Some(list.unwrap_or_default().merged(theirs.events.all())),
             Ok(theirs) => failures.push(format!("{name}: its address belongs to the cluster {}", theirs.scope)),
@@ -70,11 +70,11 @@ enum Tested {
     Failed(String),
 }
 
-impl From<EventsError> for Tested {
-    fn from(error: EventsError) -> Self {
+impl From<RouteError> for Tested {
+    fn from(error: RouteError) -> Self {
         match error {
-            EventsError::Unsupported => Self::Skipped(error.to_string()),
-            EventsError::Refused(_) | EventsError::Malformed(_) | EventsError::Unreachable(_) => {
+            RouteError::Unsupported => Self::Skipped(error.to_string()),
+            RouteError::NoResponse(_) | RouteError::Denied(_) | RouteError::Failed(_) | RouteError::Malformed(..) => {
                 Self::Failed(error.to_string())
             }
         }
@@ -83,7 +83,7 @@ impl From<EventsError> for Tested {
 
 pub async fn test_notify(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let (mut has_sent, mut has_failed) = (false, false);
-    let members = ask_all(ctx, args, |client, url| async move { client.test_notify(&url).await }).await?;
+    let members = ask_all(ctx, args, routes::NotifyTest::request).await?;
     let witnesses = witnesses::test(ctx, args, &Vec::from_iter(members.keys().cloned())).await?;
     let members = members
         .into_iter()
@@ -114,14 +114,11 @@ pub async fn test_notify(ctx: &mut Context, args: &Args) -> Result<(), Failure> 
     }
 }
 
-pub(super) async fn ask_all<F>(
+pub(super) async fn ask_all<R: Send + 'static>(
     ctx: &mut Context,
     args: &Args,
-    ask: impl Fn(Client, String) -> F,
-) -> Result<BTreeMap<MemberName, F::Output>, Failure>
-where
-    F: Future<Output: Send> + Send + 'static,
-{
+    request: impl Fn() -> Request<R>,
+) -> Result<BTreeMap<MemberName, Result<R, RouteError>>, Failure> {
     if let Some(url) = args.text(URL).filter(|url| endpoint(url, "").is_none()) {
         return Err(Failure::Command(format!("--url {url} is not a URL such as http://db1:8008")));
     }
@@ -137,8 +134,8 @@ where
     }
     let mut requests = JoinSet::new();
     for (name, url) in urls {
-        let response = ask(target.client.clone(), url);
-        requests.spawn(async move { (name, response.await) });
+        let (client, request) = (target.client.clone(), request());
+        requests.spawn(async move { (name, client.ask(&url, request).await) });
     }
     Ok(requests.join_all().await.into_iter().collect())
 }

@@ -1,19 +1,15 @@
 //! `flush`: cancels scheduled restarts or a scheduled switchover.
 
-use std::time::Duration;
-
-use hyper::Method;
+use tamada_api::routes;
 use tamada_model::{FailoverRequest, Member, MemberName};
 
 use crate::cli::{Args, CLUSTER, FLUSH_TARGET};
 use crate::clock;
-use crate::context::{Context, Request, require_done};
+use crate::context::{Context, require_done};
 use crate::failure::Failure;
 use crate::members::NamedCluster;
 use crate::outcome::{Outcomes, describe_call_error, print_causes};
 use crate::selection::{self, Selection, choose_by_role, join_names};
-
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     // The parser accepts only `restart` and `switchover`.
@@ -35,8 +31,7 @@ async fn flush_restarts(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
             ctx.console.print(format_args!("No scheduled restart for member {name}"));
             continue;
         }
-        let request = Request { method: Method::DELETE, path: "/restart", body: None, timeout: REQUEST_TIMEOUT };
-        let result = ctx.call(member, request).await;
+        let result = ctx.call(member, routes::CancelRestart::request()).await;
         let Some(response) = outcomes.record(&mut ctx.console, name, result) else { continue };
         match response.status {
             200 => ctx.console.print(format_args!("Success: flush scheduled restart for member {name}")),
@@ -57,8 +52,7 @@ async fn flush_switchover(ctx: &mut Context, args: &Args) -> Result<(), Failure>
         return Ok(());
     }
     for (name, member) in leader_first(&named) {
-        let request = Request { method: Method::DELETE, path: "/switchover", body: None, timeout: REQUEST_TIMEOUT };
-        match ctx.call(member, request).await {
+        match ctx.call(member, routes::CancelSwitchover::request()).await {
             Err(error) => {
                 ctx.console.warn(format_args!("Member {name} is not accessible: {}", describe_call_error(error)))
             }

@@ -7,8 +7,8 @@ mod plan;
 
 use std::time::Duration;
 
-use hyper::Method;
 use serde_json::json;
+use tamada_api::routes;
 use tamada_dcs::{Change, DcsError, UpdateError, key};
 use tamada_model::{DcsConfig, MemberName, Removal, State};
 use tamada_os::clock::Deadline;
@@ -16,7 +16,7 @@ use tamada_raft::{MemberChange, StoreError};
 
 use super::switchover;
 use crate::cli::{Args, CLUSTER, FORCE, NAME};
-use crate::context::{Context, Request, require_done, update_failure};
+use crate::context::{Context, require_done, update_failure};
 use crate::failure::Failure;
 use crate::follower::{Follower, LastLine, Poll};
 use crate::members::NamedCluster;
@@ -172,8 +172,7 @@ async fn switch_over(ctx: &mut Context, named: &mut NamedCluster, name: &MemberN
         if now.cluster.leader_name() != Some(name) {
             return Ok(Poll::Done(()));
         }
-        let timeout = switchover::request_timeout(&now);
-        let request = Request { method: Method::POST, path: "/switchover", body: Some(&body), timeout };
+        let request = routes::Switchover::request(&body).within(switchover::request_timeout(&now));
         let response = ctx.call(selection::member(&now.cluster, name)?, request).await;
         let response = response.map_err(|error| failed(describe_call_error(error)))?;
         if response.status == 200 {

@@ -3,17 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use hyper::Method;
 use serde_json::Value;
-use tamada_api::client::{CallError, Response};
+use tamada_api::client::{CallError, Request, RouteError, Unexpected};
+use tamada_api::routes;
 use tamada_diagnose::way_back::race_settings;
 use tamada_model::{Cluster, DataState, Member, MemberName, Role, rough_duration, shell_word};
-use tamada_net::Detail;
 use tamada_os::clock::{Deadline, Stopwatch};
 use tamada_wire::events::one_line;
 use tamada_wire::rest::parse_progress;
 
-use crate::context::{Context, Request};
+use crate::context::Context;
 use crate::failure::Failure;
 use crate::follower::{Follower, LastLine, Poll};
 use crate::format::Format;
@@ -21,72 +20,49 @@ use crate::members::{self, Columns, NamedCluster};
 use crate::outcome::describe_call_error;
 use crate::selection::join_names;
 
-/// The member reads the backup repository before it responds.
-pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(180);
 /// How long a command waits while no member makes progress. The agents carry on regardless.
 pub const PHASE_TIMEOUT: Duration = Duration::from_secs(300);
 pub const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// A step without figures is first mentioned when its phase has lasted this long, and then at the longer interval.
 const FIRST_MENTION: Duration = Duration::from_secs(10);
 const MENTION_INTERVAL: Duration = Duration::from_secs(20);
-const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+/// For what is shown while a command waits.
+pub const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The route that changes the operation's key, and responds with its new value.
-pub struct Endpoint<K> {
-    pub path: &'static str,
-    pub parse: fn(&[u8]) -> Option<K>,
+/// Sends a request that changes the operation's key. The reply has its new value.
+pub async fn post<K>(ctx: &Context, name: &MemberName, member: &Member, request: Request<K>) -> Result<K, Failure> {
+    ctx.ask(member, request).await.map_err(|error| failure(name, error))
 }
 
-impl<K> Endpoint<K> {
-    /// Returns the key, and the whole response.
-    pub async fn post(
-        &self,
-        ctx: &Context,
-        name: &MemberName,
-        member: &Member,
-        body: &Value,
-    ) -> Result<(K, Value), Failure> {
-        self.accepted(name, &ctx.call(member, self.request(body)).await.map_err(|error| no_response(name, error))?)
-    }
-
-    /// Sends the request to the first member that can be reached, because any member can write the key.
-    pub async fn post_to_any(
-        &self,
-        ctx: &Context,
-        named: &NamedCluster,
-        takes_part: impl Fn(&MemberName, &Member) -> bool,
-        body: &Value,
-    ) -> Result<K, Failure> {
-        let mut errors = Vec::new();
-        for (name, member) in named.cluster.members.iter().filter(|(name, member)| takes_part(name, member)) {
-            match ctx.call(member, self.request(body)).await {
-                Ok(response) => return self.accepted(name, &response).map(|(key, _)| key),
-                Err(CallError::Impossible(reason) | CallError::Unreachable(Detail { text: reason, .. })) => {
-                    errors.push(format!("; {name}: {reason}"));
-                }
-                Err(error @ CallError::Unanswered(_)) => return Err(no_response(name, error)),
+/// Sends the request to the first member that can be reached, because any member can write the key.
+pub async fn post_to_any<K>(
+    ctx: &Context,
+    named: &NamedCluster,
+    takes_part: impl Fn(&MemberName, &Member) -> bool,
+    request: impl Fn() -> Request<K>,
+) -> Result<K, Failure> {
+    let mut errors = Vec::new();
+    for (name, member) in named.cluster.members.iter().filter(|(name, member)| takes_part(name, member)) {
+        match ctx.ask(member, request()).await {
+            Err(RouteError::NoResponse(error @ (CallError::Impossible(_) | CallError::Unreachable(_)))) => {
+                errors.push(format!("; {name}: {}", describe_call_error(error)));
             }
-        }
-        Err(Failure::Command(format!("No member can be reached; start an agent{}", errors.concat())))
-    }
-
-    fn request<'r>(&self, body: &'r Value) -> Request<'r> {
-        Request { method: Method::POST, path: self.path, body: Some(body), timeout: REQUEST_TIMEOUT }
-    }
-
-    fn accepted(&self, name: &MemberName, response: &Response) -> Result<(K, Value), Failure> {
-        let parsed = (self.parse)(&response.body).zip(serde_json::from_slice(&response.body).ok());
-        match response.status {
-            200 => parsed.ok_or_else(|| Failure::Command(format!("The response of {name} is not understood"))),
-            401 => Err(Failure::Command(format!("{name} refuses the credentials; set ctl.authentication"))),
-            501 => Err(Failure::Command(format!("{name} runs Patroni or an older Tamada; upgrade its agent first"))),
-            _ => Err(Failure::Command(response.text().to_string())),
+            result => return result.map_err(|error| failure(name, error)),
         }
     }
+    Err(Failure::Command(format!("No member can be reached; start an agent{}", errors.concat())))
 }
 
-fn no_response(name: &MemberName, error: CallError) -> Failure {
-    Failure::Command(format!("No response from {name}: {}", describe_call_error(error)))
+fn failure(name: &MemberName, error: RouteError) -> Failure {
+    Failure::Command(match error {
+        RouteError::NoResponse(error) => format!("No response from {name}: {}", describe_call_error(error)),
+        RouteError::Unsupported => format!("{name} runs Patroni or an older Tamada; upgrade its agent first"),
+        RouteError::Denied(Unexpected { status: 401, .. }) => {
+            format!("{name} refuses the credentials; set ctl.authentication")
+        }
+        RouteError::Denied(response) | RouteError::Failed(response) => response.text,
+        RouteError::Malformed(..) => format!("The response of {name} is not understood"),
+    })
 }
 
 /// So many long steps of a member extend the wait for one phase. An agent repeats a failing step without end.
@@ -134,7 +110,8 @@ impl Steps {
         }
         let mut extends = false;
         for (name, member) in cluster.members.iter() {
-            if let Some(step) = self.read_step(name, get(ctx, member, "/tamada/progress")).await {
+            let request = async { ctx.ask(member, routes::Progress::request()).await.ok() };
+            if let Some(step) = self.read_step(name, request).await {
                 step.text.iter().for_each(|text| print(ctx, &format!("  {name}: {}", one_line(text))));
                 extends |= step.extends_wait;
             }
@@ -246,12 +223,6 @@ fn require_promotable_data(ctx: &Context, named: &NamedCluster) -> Result<(), Fa
     let absent = if lost.is_empty() { "the member that led last".to_owned() } else { join_names(&lost) };
     Err(Failure::Command(format!("No running member can become the primary: {}", causes.join("; ")))
         .with_hints([format!("start {absent}; for the other choices, {}", ctx.see_why(&named.scope))]))
-}
-
-/// `None` unless the member responds with JSON at once.
-pub async fn get(ctx: &Context, member: &Member, path: &'static str) -> Option<Value> {
-    let request = Request { method: Method::GET, path, body: None, timeout: STATUS_TIMEOUT };
-    serde_json::from_slice(&ctx.call(member, request).await.ok()?.body).ok()
 }
 
 fn awaited(cluster: &Cluster) -> Option<String> {

@@ -5,15 +5,15 @@ pub(super) mod primaries;
 
 use std::time::Duration;
 
-use hyper::Method;
 use serde_json::{Value, json};
 use tamada_api::client::Response;
+use tamada_api::routes;
 use tamada_model::MemberName;
 
 use crate::cli::{Args, CLUSTER, FORCE, WAIT};
 use crate::commands::flush::leader_first;
 use crate::commands::reload::{loop_wait, ttl};
-use crate::context::{Context, Request};
+use crate::context::Context;
 use crate::failure::Failure;
 use crate::follower::{Follower, Poll};
 use crate::members::NamedCluster;
@@ -75,8 +75,7 @@ pub async fn run(ctx: &mut Context, args: &Args, action: Action) -> Result<(), F
     }
     let body = action.body();
     for (name, member) in leader_first(&named) {
-        let request = Request { method: Method::PATCH, path: "/config", body: Some(&body), timeout: REQUEST_TIMEOUT };
-        match ctx.call(member, request).await {
+        match ctx.call(member, routes::PatchConfig::request(&body).within(REQUEST_TIMEOUT)).await {
             Err(error) => {
                 ctx.console.warn(format_args!("Member {name} is not accessible: {}", describe_call_error(error)))
             }

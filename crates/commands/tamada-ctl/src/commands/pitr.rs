@@ -9,20 +9,19 @@ mod plan;
 
 use std::time::Duration;
 
-use hyper::Method;
-use serde_json::{Value, json};
+use serde_json::json;
+use tamada_api::routes::{self, PitrBody, RestoreFields};
 use tamada_diagnose::way_back::abort_obstacle;
 use tamada_model::{Action, Member, MemberName, Operation, Pitr, PitrPhase, shell_word};
-use tamada_wire::keys::parse_pitr;
 
-use super::operation::{Endpoint, PHASE_TIMEOUT, until_members_run};
+use super::operation::{PHASE_TIMEOUT, post, post_to_any, until_members_run};
 use super::switchover;
 use crate::claim;
 use crate::cli::{
     ABORT, Args, BESIDE, CLUSTER, DISCARD, DRY_RUN, MEMBER, RESUME, SET, SKIP_ARCHIVING, TARGET_LSN, TARGET_NAME,
     TARGET_TIME, TARGET_TIMELINE,
 };
-use crate::context::{Context, Request};
+use crate::context::Context;
 use crate::failure::Failure;
 use crate::follower::{Follower, Poll};
 use crate::format::Format;
@@ -30,8 +29,6 @@ use crate::formation;
 use crate::members::{self, Columns, NamedCluster};
 use crate::outcome::describe_call_error;
 use crate::selection::{self, join_names};
-
-const ENDPOINT: Endpoint<Pitr> = Endpoint { path: "/tamada/pitr", parse: parse_pitr };
 
 pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let scope = ctx.scope(args.text(CLUSTER))?;
@@ -57,7 +54,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     if pitr.phase == PitrPhase::Failed {
         ctx.console.print(format_args!("The restore has failed: {}", pitr.error.as_deref().unwrap_or_default()));
         selection::confirm(ctx, args, "Try it again?", "Aborted; the members stay stopped").await?;
-        change(ctx, &named, pitr, "retry").await?;
+        change(ctx, &named, PitrBody::Retry { id: pitr.id }).await?;
     }
     follow::to_the_end(ctx, args, &named, pitr.id).await
 }
@@ -88,8 +85,8 @@ async fn start(ctx: &mut Context, args: &Args, named: &NamedCluster) -> Result<(
         return Err(Failure::Command(format!("{name} cannot be restored: {cause}")));
     }
     claim::require_free(ctx, named, Action::Pitr).await?;
-    let mut request = start_request(args);
-    let (pitr, response) = ENDPOINT.post(ctx, name, member, &request).await?;
+    let start = |fields| routes::Pitr::request(&PitrBody::Start(fields));
+    let (pitr, response) = post(ctx, name, member, start(restore_fields(args, true))).await?;
     members::show(&mut ctx.console, named, Format::Pretty, Columns::AsNeeded);
     ctx.console.print(plan::describe(named, &pitr, &response));
     if args.flag(DRY_RUN) {
@@ -99,26 +96,25 @@ async fn start(ctx: &mut Context, args: &Args, named: &NamedCluster) -> Result<(
     let question = format!("Are you sure you want to stop cluster {} and restore {name}?", named.scope);
     selection::confirm(ctx, args, &question, "Aborted point-in-time recovery").await?;
     // The plan that was shown is carried out, even if another backup has ended meanwhile.
-    request["set"] = json!(pitr.plan.backup);
-    request["timeline"] = json!(pitr.plan.timeline.number());
-    request["dry_run"] = json!(false);
+    let (set, timeline) = (Some(pitr.plan.backup), Some(pitr.plan.timeline.number().into()));
     claim::require_free(ctx, named, Action::Pitr).await?;
-    let (pitr, _) = ENDPOINT.post(ctx, name, member, &request).await?;
+    let (pitr, _) =
+        post(ctx, name, member, start(RestoreFields { set, timeline, ..restore_fields(args, false) })).await?;
     claim::sign(ctx, named, Operation::Pitr(Box::new(pitr.clone()))).await?;
     follow::to_the_end(ctx, args, named, pitr.id).await
 }
 
-fn start_request(args: &Args) -> Value {
-    json!({
-        "action": "start",
-        "target_time": args.text(TARGET_TIME),
-        "target_lsn": args.text(TARGET_LSN),
-        "target_name": args.text(TARGET_NAME),
-        "set": args.text(SET),
-        "timeline": args.integer(TARGET_TIMELINE),
-        "archive_wal": !args.flag(SKIP_ARCHIVING),
-        "dry_run": true,
-    })
+fn restore_fields(args: &Args, dry_run: bool) -> RestoreFields {
+    let text = |option| args.text(option).map(str::to_owned);
+    RestoreFields {
+        target_time: text(TARGET_TIME),
+        target_lsn: text(TARGET_LSN),
+        target_name: text(TARGET_NAME),
+        set: text(SET),
+        timeline: args.integer(TARGET_TIMELINE),
+        archive_wal: !args.flag(SKIP_ARCHIVING),
+        dry_run,
+    }
 }
 
 /// `--member`; by default the member that is already being restored, or else the leader.
@@ -160,8 +156,8 @@ async fn abort(ctx: &mut Context, args: &Args, named: &NamedCluster, pitr: &Pitr
         }
     };
     selection::confirm(ctx, args, &question, "The recovery was not aborted").await?;
-    let request = json!({"action": "abort", "id": pitr.id, "member": candidate.as_ref().map(MemberName::as_str)});
-    let pitr = ENDPOINT.post_to_any(ctx, named, |_, member| member.supports_pitr, &request).await?;
+    let member = candidate.as_ref().map(|name| name.as_str().to_owned());
+    let pitr = change(ctx, named, PitrBody::Abort { id: pitr.id, member }).await?;
     ctx.console.print("The recovery is aborted. The members start with the data that they had before.");
     if !pitr.overwritten.is_empty() {
         let names = join_names(&pitr.overwritten);
@@ -183,8 +179,7 @@ async fn fail_over(ctx: &mut Context, named: &NamedCluster, candidate: &MemberNa
         if !now.cluster.is_unlocked() {
             return Ok(Poll::Done(()));
         }
-        let timeout = switchover::request_timeout(&now);
-        let request = Request { method: Method::POST, path: "/failover", body: Some(&body), timeout };
+        let request = routes::Failover::request(&body).within(switchover::request_timeout(&now));
         let cause = match ctx.call(selection::member(&now.cluster, candidate)?, request).await {
             Ok(response) if response.status == 200 => return Ok(Poll::Done(())),
             Ok(response) => response.text().to_string(),
@@ -195,6 +190,6 @@ async fn fail_over(ctx: &mut Context, named: &NamedCluster, candidate: &MemberNa
     Follower::new(PHASE_TIMEOUT).every(Duration::from_secs(1)).until(ctx, named, attempt).await
 }
 
-async fn change(ctx: &Context, named: &NamedCluster, pitr: &Pitr, action: &str) -> Result<Pitr, Failure> {
-    ENDPOINT.post_to_any(ctx, named, |_, member| member.supports_pitr, &json!({"action": action, "id": pitr.id})).await
+async fn change(ctx: &Context, named: &NamedCluster, body: PitrBody) -> Result<Pitr, Failure> {
+    Ok(post_to_any(ctx, named, |_, member| member.supports_pitr, || routes::Pitr::request(&body)).await?.0)
 }

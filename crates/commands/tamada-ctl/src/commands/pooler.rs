@@ -6,26 +6,25 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use hyper::Method;
 use serde_json::{Value, json};
+use tamada_api::client::RouteError;
+use tamada_api::routes;
 use tamada_config::dynamic;
 use tamada_config::pooler::{self, POOLERS, Pooler};
 use tamada_dcs::Change;
 use tamada_diagnose::doctor::Code;
 use tamada_model::{Cluster, Member, MemberName};
-use tamada_wire::diagnostics::{DIAGNOSTICS_PATH, Diagnostics, PoolerStatus, Problem};
+use tamada_wire::diagnostics::{PoolerStatus, Problem};
 
 use super::{config_key, hba};
 use crate::cli::{Args, CLUSTER, NAME, POOLER};
-use crate::context::{Context, Request};
+use crate::context::Context;
 use crate::failure::Failure;
 use crate::follower::{Follower, Poll};
 use crate::format::{EmptyCells, Format, Sheet};
 use crate::members::NamedCluster;
 use crate::selection::join_names;
 
-/// A member needs up to 4 s for its diagnostics.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(6);
 /// For the members to read the change, and for the leader to apply it.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -213,9 +212,10 @@ impl Reports {
     }
 
     async fn request(ctx: &Context, member: &Member) -> Result<Vec<PoolerStatus>, String> {
-        let request = Request { method: Method::GET, path: DIAGNOSTICS_PATH, body: None, timeout: REQUEST_TIMEOUT };
-        let response = ctx.call(member, request).await.map_err(|error| format!("does not respond ({error})"))?;
-        let facts = serde_json::from_slice(&response.body).and_then(serde_json::from_value::<Diagnostics>);
+        let facts = ctx.ask(member, routes::Diagnostics::request()).await;
+        if let Err(RouteError::NoResponse(error)) = facts {
+            return Err(format!("does not respond ({error})"));
+        }
         facts.ok().and_then(|facts| facts.routing?.poolers).ok_or_else(|| "runs Patroni or an older Tamada".to_owned())
     }
 

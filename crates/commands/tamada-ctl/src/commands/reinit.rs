@@ -3,22 +3,17 @@
 mod progress_bar;
 mod wait;
 
-use std::time::Duration;
-
-use hyper::Method;
 use serde_json::json;
+use tamada_api::routes;
 use tamada_model::{Member, MemberName};
 
 use crate::cli::{Args, FORCE, FROM_LEADER, MEMBERS, WAIT};
 use crate::console::Confirmation;
-use crate::context::{Context, Request};
+use crate::context::Context;
 use crate::failure::Failure;
 use crate::outcome::Outcomes;
 use crate::roles::RoleFilter;
 use crate::selection::{self, Selection, choose, join_names};
-
-/// The member responds once it has started. With `force`, it first cancels its running job.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let Selection { clusters, members } = choose(ctx, args, RoleFilter::Replica, "replica").await?;
@@ -78,9 +73,7 @@ async fn reinitialize(
     let mut force = args.flag(FORCE);
     loop {
         let body = json!({"force": force, "from_leader": args.flag(FROM_LEADER)});
-        let request =
-            Request { method: Method::POST, path: "/reinitialize", body: Some(&body), timeout: REQUEST_TIMEOUT };
-        let result = ctx.call(member, request).await;
+        let result = ctx.call(member, routes::Reinitialize::request(&body)).await;
         let Some(response) = outcomes.record(&mut ctx.console, name, result) else { return Ok(Started::No) };
         if response.status == 200 {
             ctx.console.print(format_args!("Success: reinitialize for member {name}"));

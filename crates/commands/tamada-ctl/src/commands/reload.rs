@@ -3,23 +3,24 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use hyper::Method;
 use serde_json::Value;
+use tamada_api::client::RouteError;
+use tamada_api::routes;
 use tamada_model::document::scalar_text;
 use tamada_model::{Member, MemberName, Settings};
-use tamada_wire::diagnostics::DIAGNOSTICS_PATH;
 use tamada_wire::rest::MemberStatus;
 
 use crate::cli::Args;
-use crate::context::{Context, Request};
+use crate::context::Context;
 use crate::failure::Failure;
 use crate::follower::{self, Follower, Poll};
 use crate::members::NamedCluster;
 use crate::outcome::Outcomes;
 use crate::selection::{self, Clusters, Selection, choose_by_role, join_names};
 
-/// The member responds at once and reloads later.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// On top of `ttl`, in which a member either runs an HA cycle or loses its key.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
+const RESULT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The time that a member needs to reload a configuration that it has read, and to find what is pending.
 pub const RELOAD_TIME: Duration = Duration::from_secs(1);
@@ -31,8 +32,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let mut outcomes = Outcomes::of("reload");
     let mut accepted = Vec::new();
     for name in &members {
-        let request = Request { method: Method::POST, path: "/reload", body: None, timeout: REQUEST_TIMEOUT };
-        let result = ctx.call(clusters.member(name), request).await;
+        let result = ctx.call(clusters.member(name), routes::Reload::request()).await;
         let Some(response) = outcomes.record(&mut ctx.console, name, result) else { continue };
         accepted.extend((response.status == 202).then(|| name.clone()));
         match response.status {
@@ -58,14 +58,13 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
 /// Why the agent may still run with its previous file. Patroni does not report that.
 async fn rejection(ctx: &Context, member: &Member) -> Option<String> {
     member.agent.as_ref()?;
-    let request = Request { method: Method::POST, path: DIAGNOSTICS_PATH, body: None, timeout: 3 * REQUEST_TIMEOUT };
-    match ctx.call(member, request).await {
-        Ok(response) if matches!(response.status, 200 | 501) => {
-            let facts: Value = serde_json::from_slice(&response.body).ok()?;
-            facts["restricted"]["rejected_reload"].as_str().map(str::to_owned)
+    match ctx.ask(member, routes::FullDiagnostics::request().untyped().within(RESULT_TIMEOUT)).await {
+        Ok(facts) => facts["restricted"]["rejected_reload"].as_str().map(str::to_owned),
+        Err(RouteError::Unsupported | RouteError::Malformed(..)) => None,
+        Err(RouteError::Denied(response) | RouteError::Failed(response)) => {
+            Some(format!("it does not report the result (status {})", response.status))
         }
-        Ok(response) => Some(format!("it does not report the result (status {})", response.status)),
-        Err(error) => Some(format!("it does not report the result ({error})")),
+        Err(RouteError::NoResponse(error)) => Some(format!("it does not report the result ({error})")),
     }
 }
 
@@ -107,7 +106,7 @@ async fn await_status(
             }
         })
     };
-    Follower::new(ttl(named) + REQUEST_TIMEOUT).until(ctx, named, check).await
+    Follower::new(ttl(named) + CONFIRM_TIMEOUT).until(ctx, named, check).await
 }
 
 /// `ttl` of the dynamic configuration.

@@ -4,23 +4,22 @@ mod rolling;
 
 use std::time::Duration;
 
-use hyper::Method;
 use serde_json::{Map, Value};
 use tamada_api::client::Response;
+use tamada_api::routes;
 use tamada_model::{Member, MemberName, ScheduledRestart, units};
 use tamada_wire::keys::parse_member;
 
 use crate::cli::{ANY, Args, FORCE, PENDING, PG_VERSION, ROLLING, SCHEDULED, TIMEOUT};
 use crate::clock::{self, When};
-use crate::context::{Context, Request};
+use crate::context::Context;
 use crate::failure::Failure;
 use crate::members::NamedCluster;
 use crate::outcome::{self, Outcomes};
 use crate::selection::{self, Clusters, Selection, choose_by_role, join_names};
 pub use rolling::undisturbed_leader;
 
-/// Cancelling a scheduled restart takes the member no time.
-const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
 /// The shutdown checkpoint may take long on slow disks. This time is added to the start timeout.
 const STOP_TIMEOUT: Duration = Duration::from_secs(900);
 const START_TIMEOUT: Duration = Duration::from_secs(300);
@@ -67,7 +66,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
 /// Whether the member has this very restart scheduled. Its key may still show one that was cancelled.
 async fn is_scheduled(ctx: &Context, member: &Member, args: &Args, when: &When, version: &str) -> bool {
     let When::At(moment) = when else { return false };
-    let Ok(status) = ctx.call(member, Request::status(FLUSH_TIMEOUT)).await else { return false };
+    let Ok(status) = ctx.call(member, routes::Status::request().within(STATUS_TIMEOUT)).await else { return false };
     let Some(ScheduledRestart { schedule, conditions, .. }) = parse_member(&status.body).scheduled_restart else {
         return false;
     };
@@ -178,8 +177,7 @@ async fn restart_each(
         if args.flag(FORCE) && scheduled && (member.scheduled_restart.is_some() || ctx.is_strict()) {
             cancel_scheduled_restart(ctx, member, name).await;
         }
-        let timeout = request_timeout(args, clusters.of(name));
-        let request = Request { method: Method::POST, path: "/restart", body: Some(body), timeout };
+        let request = routes::Restart::request(body).within(request_timeout(args, clusters.of(name)));
         let result = ctx.call_slow(&clusters.of(name).scope, name, member, request).await;
         let response = outcomes.record(&mut ctx.console, name, result);
         if let Some(response) = &response {
@@ -223,8 +221,7 @@ fn restarted_or_skipped(response: &Response) -> bool {
 /// Cancels the old schedule before a new one is set. Prints only failures.
 async fn cancel_scheduled_restart(ctx: &mut Context, member: &Member, name: &MemberName) {
     let mut outcomes = Outcomes::of("flush scheduled restart");
-    let request = Request { method: Method::DELETE, path: "/restart", body: None, timeout: FLUSH_TIMEOUT };
-    let result = ctx.call(member, request).await;
+    let result = ctx.call(member, routes::CancelRestart::request()).await;
     match outcomes.record(&mut ctx.console, name, result) {
         Some(response) if response.status == 404 && ctx.is_strict() => {}
         Some(response) if response.status != 200 => outcomes.print_failure(&mut ctx.console, name, &response),

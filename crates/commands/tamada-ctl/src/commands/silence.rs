@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use tamada_api::routes;
 use tamada_model::{Code, Escalation, Wall};
 use tamada_wire::events::{Event, EventList, EventsDocument, Kind, Severity};
 use tamada_wire::time::ZonedTime;
@@ -39,10 +40,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     };
     let (scope, events) = (ctx.scope(args.text(CLUSTER))?, EventList::default().merged(&[event]));
     let document = EventsDocument { scope, member: String::new(), channels: Default::default(), events };
-    let responses = ask_all(ctx, args, |client, url| {
-        let document = document.clone();
-        async move { client.events(&url, Some(&document)).await }
-    });
+    let responses = ask_all(ctx, args, || routes::MergeEvents::request(&document));
     let (mut is_stored, mut failures) = (false, Vec::new());
     for (name, response) in responses.await? {
         match response {

@@ -9,9 +9,9 @@ mod potential_loss;
 
 use std::time::Duration;
 
-use hyper::Method;
 use serde_json::{Map, Value};
 use tamada_api::client::{CallError, Response};
+use tamada_api::routes;
 use tamada_diagnose::vip::PrimaryAddresses;
 use tamada_model::{CandidateRule, Cluster, FailoverRequest, MemberName, Obstacle, Site};
 
@@ -19,7 +19,7 @@ use crate::cli::{Args, CANDIDATE, CLUSTER, FORCE, LEADER, SCHEDULED};
 use crate::clock::{self, When};
 use crate::commands::operation::{PROGRESS_INTERVAL, Steps};
 use crate::commands::reload::loop_wait;
-use crate::context::{Context, Request, require_done};
+use crate::context::{Context, require_done};
 use crate::failure::Failure;
 use crate::follower::{Follower, Poll};
 use crate::format::Format;
@@ -45,13 +45,6 @@ impl Action {
         match self {
             Action::Switchover => "Switchover",
             Action::Failover => "Failover",
-        }
-    }
-
-    fn path(self) -> &'static str {
-        match self {
-            Action::Switchover => "/switchover",
-            Action::Failover => "/failover",
         }
     }
 }
@@ -411,14 +404,14 @@ async fn request(ctx: &Context, named: &NamedCluster, plan: &Plan) -> Result<Res
     let member = member.ok_or_else(|| CallError::Impossible("the leader or candidate has no member key".to_owned()))?;
     let body = body(plan);
     let timeout = request_timeout(named);
-    let call = |path| Request { method: Method::POST, path, body: Some(&body), timeout };
-    let response = ctx.call(member, call(plan.action.path())).await?;
+    let failover = || ctx.call(member, routes::Failover::request(&body).within(timeout));
+    if plan.action == Action::Failover {
+        return failover().await;
+    }
+    let response = ctx.call(member, routes::Switchover::request(&body).within(timeout)).await?;
     // Old Patroni versions have `/failover` but no `/switchover`.
     let unsupported = response.status == 501 && response.text().contains("Server does not support this operation");
-    if unsupported && plan.action == Action::Switchover {
-        return ctx.call(member, call("/failover")).await;
-    }
-    Ok(response)
+    if unsupported { failover().await } else { Ok(response) }
 }
 
 /// The member waits up to twice `max(loop_wait, 10 s)` for the outcome, and a Citus worker for its pause too.

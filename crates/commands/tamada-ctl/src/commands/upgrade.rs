@@ -6,12 +6,13 @@
 mod follow;
 mod plan;
 
-use serde_json::{Value, json};
+use serde_json::json;
+use tamada_api::routes::{self, UpgradeBody, UpgradeFields};
 use tamada_diagnose::upgrade::{headline, unfinished};
 use tamada_model::{Action, Cluster, FollowUp, MemberName, Operation, Upgrade, UpgradePhase, UpgradePlan};
-use tamada_wire::keys::{parse_upgrade, upgrade_object};
+use tamada_wire::keys::upgrade_object;
 
-use super::operation::{Endpoint, get, until_members_run};
+use super::operation::{self, STATUS_TIMEOUT, post_to_any, until_members_run};
 use crate::claim;
 use crate::cli::{
     ABORT, Args, CHECK, CLUSTER, DROP_LOGICAL_SLOTS, FINALIZE, FORCE, NO_RESERVE, RESERVE, ROLLBACK, TO,
@@ -22,8 +23,6 @@ use crate::failure::Failure;
 use crate::formation;
 use crate::members::NamedCluster;
 use crate::selection;
-
-const ENDPOINT: Endpoint<Upgrade> = Endpoint { path: "/tamada/upgrade", parse: parse_upgrade };
 
 pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let scope = ctx.scope(args.text(CLUSTER))?;
@@ -104,7 +103,8 @@ async fn act(ctx: &mut Context, args: &Args, named: &NamedCluster) -> Result<(),
 /// The operator's next step is to purge the old version, under whose name Debian may still list the live data.
 async fn warn_of_debian_clusters(ctx: &mut Context, named: &NamedCluster) {
     for (name, member) in &named.cluster.members {
-        let facts = get(ctx, member, "/tamada/diagnostics").await.unwrap_or_default();
+        let request = routes::Diagnostics::request().untyped().within(STATUS_TIMEOUT);
+        let facts = ctx.ask(member, request).await.unwrap_or_default();
         match facts["host"]["debian_clusters"][0].as_str() {
             Some(cluster) => ctx.console.print(format_args!(
                 "Warning: Debian's cluster {cluster} on {name} is the live database, and pg_dropcluster or a purge of \
@@ -158,28 +158,28 @@ async fn start(ctx: &mut Context, args: &Args, named: &NamedCluster, to: i64) ->
         Some(check) if check.plan.options.check_only => drop(follow::phases(ctx, named, check).await?),
         Some(_) | None => {}
     }
-    let mut request = json!({
-        "action": "start",
-        "to": to,
-        "reserve": if args.flag(NO_RESERVE) { json!(false) } else { json!(args.text(RESERVE)) },
-        "without_backup": args.flag(WITHOUT_BACKUP),
-        "drop_logical_slots": args.flag(DROP_LOGICAL_SLOTS),
-        "update_extensions": args.flag(UPDATE_EXTENSIONS),
-        "check_only": args.flag(CHECK),
-    });
-    let planned = post(ctx, named, &with(&request, "dry_run")).await?;
+    let mut fields = UpgradeFields {
+        to,
+        reserve: if args.flag(NO_RESERVE) { json!(false) } else { json!(args.text(RESERVE)) },
+        without_backup: args.flag(WITHOUT_BACKUP),
+        drop_logical_slots: args.flag(DROP_LOGICAL_SLOTS),
+        update_extensions: args.flag(UPDATE_EXTENSIONS),
+        check_only: args.flag(CHECK),
+        ..UpgradeFields::default()
+    };
+    let planned = post(ctx, named, UpgradeBody::Start(UpgradeFields { dry_run: true, ..fields.clone() })).await?;
     ctx.console.print(plan::describe(named, &planned));
     // The plan that was shown is carried out, even if another standby is needed least by then.
-    request["reserve"] = planned.reserve.as_ref().map_or(json!(false), |name| json!(name.as_str()));
+    fields.reserve = planned.reserve.as_ref().map_or(json!(false), |name| json!(name.as_str()));
     if !args.flag(CHECK) && !args.flag(FORCE) {
         // The agents do not wait for a confirmation, so the estimate for the prompt comes from a check of its own.
-        let check = post(ctx, named, &with(&request, "check_only")).await?;
+        let check = post(ctx, named, UpgradeBody::Start(UpgradeFields { check_only: true, ..fields.clone() })).await?;
         follow::phases(ctx, named, &check).await?;
         let question = format!("Are you sure you want to upgrade cluster {} to PostgreSQL {to} now?", named.scope);
         selection::confirm(ctx, args, &question, "Aborted upgrade; nothing was changed").await?;
-        request = with(&request, "after_check");
+        fields.after_check = true;
     }
-    let upgrade = post(ctx, named, &request).await?;
+    let upgrade = post(ctx, named, UpgradeBody::Start(fields)).await?;
     follow::to_the_end(ctx, named, &upgrade).await
 }
 
@@ -191,27 +191,20 @@ async fn update_extensions(
 ) -> Result<(), Failure> {
     if args.flag(ABORT) {
         // An update that crashes the server may have left no leader.
-        let request = json!({"action": "keep_extensions", "id": upgrade.plan.id});
-        ENDPOINT.post_to_any(ctx, named, |_: &MemberName, _: &_| true, &request).await?;
+        let request = || routes::Upgrade::request(&UpgradeBody::KeepExtensions { id: upgrade.plan.id });
+        post_to_any(ctx, named, |_, _| true, request).await?;
         ctx.console.print("The agents begin no further update of an extension");
         return Ok(());
     }
     let question = format!("Update all extensions in all databases of cluster {} now?", named.scope);
     selection::confirm(ctx, args, &question, "Nothing was changed").await?;
-    post(ctx, named, &json!({"action": "update_extensions", "id": upgrade.plan.id})).await?;
+    post(ctx, named, UpgradeBody::UpdateExtensions { id: upgrade.plan.id }).await?;
     follow::extension_updates(ctx, named).await
 }
 
-fn with(request: &Value, flag: &str) -> Value {
-    let mut request = request.clone();
-    request[flag] = json!(true);
-    request
-}
-
 /// The leader may have changed during a check or a prompt.
-async fn post(ctx: &mut Context, named: &NamedCluster, request: &Value) -> Result<Upgrade, Failure> {
-    let is_start = request["action"] == "start";
-    if is_start {
+async fn post(ctx: &mut Context, named: &NamedCluster, body: UpgradeBody) -> Result<Upgrade, Failure> {
+    if let UpgradeBody::Start(_) = body {
         claim::require_free(ctx, named, Action::Upgrade).await?;
     }
     let NamedCluster { cluster, scope, .. } = &ctx.read_again(named).await?;
@@ -220,8 +213,8 @@ async fn post(ctx: &mut Context, named: &NamedCluster, request: &Value) -> Resul
         let hint = cause.unwrap_or_else(|| format!("see why with: {} why {scope}", ctx.prog));
         return Err(Failure::Command(format!("Cluster {scope} has no leader")).with_hints([hint]));
     };
-    let (upgrade, _) = ENDPOINT.post(ctx, name, leader, request).await?;
-    if is_start && request["dry_run"] != true {
+    let upgrade = operation::post(ctx, name, leader, routes::Upgrade::request(&body)).await?;
+    if let UpgradeBody::Start(UpgradeFields { dry_run: false, .. }) = body {
         claim::sign(ctx, named, Operation::Upgrade(Box::new(upgrade.clone()))).await?;
     }
     Ok(upgrade)
@@ -259,7 +252,12 @@ async fn change(
     // The last primary is the last member to give up the new version's data.
     let only = Some(&upgrade.leader).filter(|leader| ends_rollback && named.cluster.member(leader).is_some());
     let takes_part = |name: &MemberName, _: &_| only.map_or(upgrade.step_of(name).is_some(), |only| only == name);
-    let upgrade = ENDPOINT.post_to_any(ctx, named, takes_part, &json!({"action": action, "id": id})).await?;
+    let body = match action {
+        ABORT => UpgradeBody::Abort { id },
+        ROLLBACK => UpgradeBody::Rollback { id },
+        _ => UpgradeBody::Finalize { id },
+    };
+    let upgrade = post_to_any(ctx, named, takes_part, || routes::Upgrade::request(&body)).await?;
     if upgrade.phase.is_active() {
         return follow::to_the_end(ctx, named, &upgrade).await;
     }

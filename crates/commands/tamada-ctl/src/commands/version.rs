@@ -5,17 +5,16 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use serde_json::json;
+use tamada_api::routes;
 use tamada_model::{AgentVersion, Cluster, Member};
 use tamada_wire::events::one_line;
 use tamada_wire::rest::MemberStatus;
 
 use crate::cli::{Args, CLUSTER, MEMBERS};
-use crate::context::{Context, Request};
+use crate::context::Context;
 use crate::failure::Failure;
 use crate::formation;
 
-/// A healthy member responds at once.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const LIST_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
@@ -54,7 +53,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
 }
 
 async fn fetch_versions(ctx: &Context, member: &Member) -> Result<MemberStatus, String> {
-    let response = ctx.call(member, Request::status(REQUEST_TIMEOUT)).await.map_err(|error| error.to_string())?;
+    let response = ctx.call(member, routes::Status::request()).await.map_err(|error| error.to_string())?;
     MemberStatus::parse(&response.body).ok_or_else(|| format!("the response (status {}) is not JSON", response.status))
 }
 
@@ -65,7 +64,7 @@ fn is_for_operator(ctx: &Context) -> bool {
 
 /// From the metrics, because the status has only the version of Patroni that the agent stands for.
 async fn release(ctx: &Context, member: &Member) -> Option<String> {
-    let request = is_for_operator(ctx).then(|| Request { path: "/metrics", ..Request::status(REQUEST_TIMEOUT) })?;
+    let request = is_for_operator(ctx).then(routes::Metrics::request)?;
     let page = ctx.call(member, request).await.ok()?.text().to_string();
     let labels = page.lines().find_map(|line| line.strip_prefix("tamada_build_info{"))?;
     labels.rsplit_once("version=\"")?.1.split('"').next().map(one_line)

@@ -83,7 +83,7 @@ impl Etcd {
     fn try_call(&self, call: &str, body: Value) -> Result<Response, CallError> {
         let url = format!("http://127.0.0.1:{}/v3/kv/{call}", self.port);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-        let call = Call { method: Method::POST, url, body: Some(body.to_string()) };
+        let call = Call { method: Method::POST, url, body: Some(body.to_string()), has_password: false };
         runtime.block_on(Client::default().send(call, REQUEST_TIMEOUT))
     }
 }

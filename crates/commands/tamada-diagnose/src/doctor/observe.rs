@@ -6,10 +6,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use hyper::Method;
-use serde_json::Value;
-use tamada_api::client::member::Request;
-use tamada_api::client::{Client, Response};
+use tamada_api::client::{Client, Request, RouteError, Unexpected};
+use tamada_api::routes;
 use tamada_config::CheckedConfig;
 use tamada_dcs::DcsError;
 use tamada_dcs_backends::etcd3::survey::survey;
@@ -17,10 +15,9 @@ use tamada_model::address::authority;
 use tamada_model::{Cluster, DcsConfig, Etcd3Config, Member, MemberName, PeerResponse, Settings, SystemId, Wall};
 use tamada_net::tls::expiry_times;
 use tamada_net::{Cause, Detail};
-use tamada_wire::backups::parse_catalog;
 use tamada_wire::beside::CopyStatus;
-use tamada_wire::diagnostics::{DIAGNOSTICS_PATH, Diagnostics};
-use tamada_wire::rest::{MemberStatus, MemberWhy, WhyDocument, parse_peer_status};
+use tamada_wire::diagnostics::Diagnostics;
+use tamada_wire::rest::{MemberStatus, MemberWhy, parse_peer_status};
 use tokio::net::TcpStream;
 
 use super::slow::was_too_busy;
@@ -31,13 +28,7 @@ use crate::{NamedCluster, Target, tls_hint};
 
 const DCS_TIMEOUT: Duration = Duration::from_secs(4);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
-/// A member waits up to 4 s for its peers, PostgreSQL and its disks, and meanwhile up to 5 s for its trials.
-const DIAGNOSTICS_TIMEOUT: Duration = Duration::from_secs(8);
-/// A busy member waits 6 s for PostgreSQL, and then as long for its disks.
-const SLOW_DIAGNOSTICS_TIMEOUT: Duration = Duration::from_secs(15);
 const FILE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The repository may be an object store far away. Only members that respond are asked for it.
-const BACKUPS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Whether members try their logins and archiving now, or may report earlier results.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -283,7 +274,7 @@ async fn cluster_facts(
     let members = named.cluster.members.iter().map(|(name, key)| member(client, name, key, age, known.get(name)));
     let mut members = join_all(members).await;
     let again = members.iter().map(async |member| match was_too_busy(member, &members) {
-        true => diagnose(client, &member.name, &member.key, "slow=true", SLOW_DIAGNOSTICS_TIMEOUT).await.ok(),
+        true => diagnose(client, &member.name, &member.key, routes::SlowDiagnostics::request()).await.ok(),
         false => None,
     });
     for (diagnosed, member) in join_all(again).await.into_iter().zip(&mut members) {
@@ -303,8 +294,12 @@ async fn member(
 ) -> MemberFacts {
     let client = &client.session();
     let (facts, responds) = member_status(client, name, key).await;
+    let request = match age {
+        TrialAge::Fresh => routes::FreshDiagnostics::request(),
+        TrialAge::Recent => routes::FullDiagnostics::request(),
+    };
     let diagnostics = match responds {
-        true => diagnose(client, name, key, &format!("fresh={}", age == TrialAge::Fresh), DIAGNOSTICS_TIMEOUT).await,
+        true => diagnose(client, name, key, request).await,
         false => Err("its REST API does not respond".to_owned()),
     };
     let may_write = diagnostics.as_ref().is_ok_and(|diagnosed| diagnosed.facts.restricted.is_some());
@@ -324,7 +319,8 @@ async fn member(
 /// The facts of `GET /patroni` alone, and whether there was a response.
 pub async fn member_status(client: &Client, name: &MemberName, key: &Member) -> (MemberFacts, bool) {
     const NOT_ASKED: &str = "it was not asked";
-    let response = client.call_member(key, Request::status(STATUS_TIMEOUT)).await.map_err(Detail::from);
+    let response =
+        client.call_member(key, &routes::Status::request().within(STATUS_TIMEOUT)).await.map_err(Detail::from);
     let (status, reported, unreachable_cause) = match &response {
         Ok(response) => {
             (parse_peer_status(&response.body), MemberStatus::parse(&response.body).unwrap_or_default(), None)
@@ -340,22 +336,21 @@ pub async fn member_status(client: &Client, name: &MemberName, key: &Member) -> 
 }
 
 async fn why(client: &Client, key: &Member) -> Option<MemberWhy> {
-    let response = send(client, key, Method::GET, "/tamada/why", STATUS_TIMEOUT).await.ok()?;
-    Some(WhyDocument::parse(&serde_json::from_slice(&response.body).ok()?)?.member)
+    Some(client.ask_member(key, routes::Why::request()).await.ok()?.member)
 }
 
 /// `now` is the member's own time.
 async fn repository(client: &Client, key: &Member, now: Wall) -> Result<Repository, String> {
-    let response = send(client, key, Method::GET, "/tamada/backups?archive=false", BACKUPS_TIMEOUT).await?;
-    let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
-    match (response.status, parse_catalog(&body), body["error"].as_str()) {
-        (200, Some(catalog), _) => {
+    match client.ask_member(key, routes::BackupsOnly::request()).await {
+        Ok(catalog) => {
             let last_backup_age = catalog.own_backups().next_back().map(|backup| elapsed(backup.stop, now));
             Ok(Repository::Read { last_backup_age, system_id: catalog.system_id, stanza: catalog.stanza })
         }
-        (409, _, _) => Ok(Repository::NotConfigured),
-        (502, _, Some(error)) => Ok(Repository::Unreadable(error.to_owned())),
-        (status, _, _) => Err(format!("its response (status {status}) holds no list of backups")),
+        Err(RouteError::Failed(Unexpected { status: 409, .. })) => Ok(Repository::NotConfigured),
+        Err(RouteError::Failed(response)) if let (502, Some(error)) = (response.status, response.error()) => {
+            Ok(Repository::Unreadable(error))
+        }
+        Err(error) => Err(why_missing("list of backups", error)),
     }
 }
 
@@ -369,32 +364,28 @@ async fn diagnose(
     client: &Client,
     name: &MemberName,
     key: &Member,
-    query: &str,
-    timeout: Duration,
+    request: Request<Diagnostics>,
 ) -> Result<Diagnosed, String> {
-    let path = format!("{DIAGNOSTICS_PATH}?{query}");
+    let open = routes::Diagnostics::request().within(request.route().timeout);
     let mut requested_at = tamada_os::clock::now().wall;
-    let mut response = send(client, key, Method::POST, &path, timeout).await?;
-    if matches!(response.status, 401 | 403) {
+    let mut facts = client.ask_member(key, request).await;
+    if let Err(RouteError::Denied(_)) = facts {
         requested_at = tamada_os::clock::now().wall;
-        response = send(client, key, Method::GET, DIAGNOSTICS_PATH, timeout).await?;
+        facts = client.ask_member(key, open).await;
     }
     let answered_at = tamada_os::clock::now().wall;
-    let facts = serde_json::from_slice(&response.body).and_then(serde_json::from_value::<Diagnostics>).ok();
-    match facts {
-        Some(facts) if facts.member == name.as_str() => Ok(Diagnosed { facts, requested_at, answered_at }),
-        Some(facts) => Err(format!("its api_url leads to the member {}", facts.member)),
-        None if response.status == 501 => Err("it runs Patroni or an older Tamada".to_owned()),
-        None => Err(format!("its response (status {}) holds no diagnostics", response.status)),
+    match facts.map_err(|error| why_missing("diagnostics", error))? {
+        facts if facts.member == name.as_str() => Ok(Diagnosed { facts, requested_at, answered_at }),
+        facts => Err(format!("its api_url leads to the member {}", facts.member)),
     }
 }
 
-async fn send(
-    client: &Client,
-    key: &Member,
-    method: Method,
-    path: &str,
-    timeout: Duration,
-) -> Result<Response, String> {
-    client.call_member(key, Request { method, path, body: None, timeout }).await.map_err(|error| error.to_string())
+fn why_missing(document: &str, error: RouteError) -> String {
+    match error {
+        RouteError::NoResponse(error) => error.to_string(),
+        RouteError::Unsupported => error.to_string(),
+        RouteError::Denied(response) | RouteError::Failed(response) | RouteError::Malformed(response, _) => {
+            format!("its response (status {}) holds no {document}", response.status)
+        }
+    }
 }

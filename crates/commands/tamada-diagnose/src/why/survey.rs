@@ -7,15 +7,15 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde_json::Value;
-use tamada_api::client::Client;
-use tamada_api::client::member::endpoint;
+use tamada_api::client::{Client, Request};
+use tamada_api::routes;
 use tamada_dcs::DcsError;
 use tamada_dcs_backends::embedded::remote_client;
 use tamada_model::{Cluster, Code, MemberName};
 use tamada_net::Detail;
 use tamada_os::clock::Deadline;
 use tamada_raft::StoreStatus;
-use tamada_wire::diagnostics::{DIAGNOSTICS_PATH, Volume};
+use tamada_wire::diagnostics::Volume;
 use tamada_wire::rest::{MemberStatus, WhyDocument, api_urls};
 use tokio::task::JoinSet;
 
@@ -145,7 +145,7 @@ impl Survey {
             let (Some(Response::Why(_)), Some(url)) = (self.members.get(&name), url) else { continue };
             let client = client.clone();
             requests.spawn(async move {
-                let mut body = get(&client, &url, DIAGNOSTICS_PATH, DIAGNOSTICS_ROUND).await.ok()?;
+                let mut body = get(&client, &url, routes::Diagnostics::request(), DIAGNOSTICS_ROUND).await.ok()?;
                 let volumes: Vec<Volume> = serde_json::from_value(body.pointer_mut("/host/volumes")?.take()).ok()?;
                 let full = volumes
                     .iter()
@@ -220,7 +220,7 @@ pub async fn ask_for_members(
     let mut members = match &response {
         Response::Why(document) => document.members.clone(),
         Response::Status(_) => {
-            let listed = deadline.limit(get(&client, &url, "/failsafe", ROUND)).await;
+            let listed = deadline.limit(get(&client, &url, routes::FailsafeMembers::request(), ROUND)).await;
             listed.and_then(Result::ok).as_ref().map(api_urls).unwrap_or_default()
         }
         Response::Unreachable(error) => return Err(error.text.clone()),
@@ -235,7 +235,7 @@ pub async fn ask_for_members(
 }
 
 async fn ask(client: &Client, api_url: &str) -> Response {
-    match get(client, api_url, "/tamada/why", ROUND).await {
+    match get(client, api_url, routes::Why::request(), ROUND).await {
         Ok(body) => match WhyDocument::parse(&body) {
             Some(document) => Response::Why(Box::new(document)),
             None if let status @ MemberStatus { state: Some(_), .. } = MemberStatus::of(&body) => {
@@ -248,8 +248,8 @@ async fn ask(client: &Client, api_url: &str) -> Response {
 }
 
 /// The status code is ignored, because Patroni answers an unknown path with 503 and its status document.
-async fn get(client: &Client, api_url: &str, path: &str, timeout: Duration) -> Result<Value, Detail> {
-    let url = endpoint(api_url, path).ok_or_else(|| format!("its api_url {api_url} is not a URL"))?;
+async fn get<R>(client: &Client, api_url: &str, request: Request<R>, timeout: Duration) -> Result<Value, Detail> {
+    let url = request.to(api_url).ok_or_else(|| format!("its api_url {api_url} is not a URL"))?.url;
     let response = client
         .get(&url, timeout)
         .await

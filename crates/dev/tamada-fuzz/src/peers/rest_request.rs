@@ -2,17 +2,14 @@
 
 use std::future::ready;
 use std::net::Ipv4Addr;
-use std::pin::Pin;
 use std::sync::{Arc, LazyLock};
 
 use serde_json::{Value, json};
 use tamada_api::client::Client;
-use tamada_api::server::{
-    AgentHandle, BesideRequest, CatalogFuture, EventsRequest, Peer, ReplyFuture, Server, serve_http,
-};
+use tamada_api::routes::ServiceRequest;
+use tamada_api::server::{AgentHandle, BesideRequest, CatalogFuture, Peer, ReplyFuture, Server, serve_http};
 use tamada_citus::event::Event;
 use tamada_model::*;
-use tamada_wire::vip::ConnectionsUpdate;
 use tamada_wire::{backups, fixture, json, keys, rest, time};
 use tokio::sync::watch;
 
@@ -146,21 +143,23 @@ impl AgentHandle for Agent {
         done()
     }
 
-    fn events(&self, request: EventsRequest) -> Pin<Box<dyn Future<Output = Option<Value>> + Send>> {
-        if let EventsRequest::Merge(document) = request {
-            assert_eq!(document.events.merged(&[]).all().len(), document.events.all().len());
-            assert!(json::object(json::compact(&json!(document)).as_bytes()).is_some());
+    fn answer(&self, request: ServiceRequest) -> ReplyFuture {
+        match request {
+            ServiceRequest::MergeEvents(document) => {
+                assert_eq!(document.events.merged(&[]).all().len(), document.events.all().len());
+                assert!(json::object(json::compact(&json!(document)).as_bytes()).is_some());
+            }
+            ServiceRequest::VipConnections(update) => {
+                assert_eq!(serde_json::from_value(json!(update)).ok(), Some(update));
+            }
+            ServiceRequest::Citus(body) | ServiceRequest::Mpp(body)
+                if Event::parse(body.as_object().unwrap()).is_err() =>
+            {
+                return Box::pin(ready(Reply::page(400)));
+            }
+            _ => {}
         }
-        Box::pin(ready(Some(json!({}))))
-    }
-
-    fn citus_event(&self, body: Document) -> ReplyFuture {
-        Event::parse(&body).map_or_else(|_| Box::pin(ready(Reply::page(400))) as ReplyFuture, |_| done())
-    }
-
-    fn vip_connections(&self, update: &ConnectionsUpdate) -> Reply {
-        assert_eq!(serde_json::from_value(json!(update)).ok().as_ref(), Some(update));
-        Reply::text(200, "done")
+        done()
     }
 
     fn now(&self) -> Now {

@@ -11,11 +11,7 @@ use crate::cluster::wait;
 const METHODS: [&str; 7] = ["GET", "HEAD", "OPTIONS", "POST", "PUT", "PATCH", "DELETE"];
 
 /// The files in which the server's paths are written.
-const ROUTES: &str = include_str!("../../../../../base/tamada-api/src/server/route.rs");
-const DIAGNOSTICS: &str = include_str!("../../../../../decide/tamada-wire/src/diagnostics.rs");
-const EVENTS: &str = include_str!("../../../../../decide/tamada-wire/src/events.rs");
-const EQUIVALENCE: &str = include_str!("../../../../../decide/tamada-wire/src/equivalence.rs");
-const BACKUP_TRIAL: &str = include_str!("../../../../../decide/tamada-wire/src/backup_trial.rs");
+const ROUTES: &str = include_str!("../../../../../base/tamada-api/src/routes.rs");
 const HEALTH_CHECKS: &str = include_str!("../../../../../base/tamada-api/src/server/health.rs");
 
 struct Description(Value);
@@ -83,10 +79,9 @@ pub fn check_reads(ports: &[u16]) {
 pub fn check_completeness(ports: &[u16]) {
     let description = Description::served_on(ports[0]);
     let health_checks = paths_in(HEALTH_CHECKS.split_once("fn of_path").expect("the function exists").1, "\n}\n");
-    let others =
-        [ROUTES, DIAGNOSTICS, EVENTS, EQUIVALENCE, BACKUP_TRIAL].map(|source| paths_in(source, "#[cfg(test)]"));
+    let others = paths_in(ROUTES, "#[cfg(test)]");
     let mut found = BTreeSet::new();
-    for path in others.iter().flatten().chain(&health_checks) {
+    for path in others.iter().chain(&health_checks) {
         for method in METHODS {
             let is_route = |port: &u16| !is_unknown(&request(*port, method, path, false, "").expect("it responds"));
             // A health check that fails on every member looks like an unknown path.

@@ -4,30 +4,27 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use hyper::Method;
-use serde_json::json;
+use tamada_api::routes;
 use tamada_config::dynamic::kept_slots;
 use tamada_config::value_at;
 use tamada_model::{Document, Member, PermanentSlot};
-use tamada_wire::parameters::{PARAMETERS_PATH, ParametersRequest, ParametersResponse, Progress};
+use tamada_wire::parameters::{ParametersRequest, ParametersResponse, Progress};
 
 use crate::commands::edit_config::{parameters, warn};
-use crate::commands::hba::survey::{NoStatus, post};
+use crate::commands::hba::survey::NoStatus;
 use crate::commands::reload::ttl;
-use crate::context::{Context, Request};
+use crate::context::Context;
 use crate::failure::Failure;
 use crate::follower::{Follower, Poll};
 use crate::members::NamedCluster;
 
-const TRIAL_TIMEOUT: Duration = Duration::from_secs(45);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 /// On top of `ttl`, in which a member either reads `/config` or loses its key.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(20);
 
-async fn ask(ctx: &Context, member: &Member, request: &ParametersRequest) -> Result<ParametersResponse, NoStatus> {
-    let (body, timeout) = (json!(request), if request.proposed.is_some() { TRIAL_TIMEOUT } else { STATUS_TIMEOUT });
-    let request = Request { method: Method::POST, path: PARAMETERS_PATH, body: Some(&body), timeout };
-    post(ctx, member, request, serde_json::from_value).await
+async fn ask(ctx: &Context, member: &Member, body: &ParametersRequest) -> Result<ParametersResponse, NoStatus> {
+    let request = routes::Parameters::request(body);
+    Ok(ctx.ask(member, if body.proposed.is_some() { request } else { request.within(STATUS_TIMEOUT) }).await?)
 }
 
 /// The members' objections. At least one member must have tried the parameters.

@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use hyper::Method;
-use serde_json::{Value, json};
+use serde_json::Value;
+use tamada_api::routes;
 use tamada_config::dynamic;
 use tamada_model::{Cluster, Document, Member, MemberName};
 use tamada_wire::diagnostics::Setting;
-use tamada_wire::parameters::PARAMETERS_PATH;
+use tamada_wire::parameters::ParametersRequest;
 
 use crate::commands::apply::is_equal;
 use crate::commands::show_config::effective;
-use crate::context::{Context, Request};
+use crate::context::Context;
 use crate::members::NamedCluster;
 
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -20,11 +20,9 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 pub async fn warnings(ctx: &Context, cluster: &Cluster, before: &Document, after: &Document) -> Option<Vec<String>> {
     let new = changed(before, after);
     let name = cluster.leader_name().or(cluster.members.keys().next()).filter(|_| !new.is_empty())?;
-    let body = json!({"parameters": new});
-    let request = Request { method: Method::POST, path: PARAMETERS_PATH, body: Some(&body), timeout: TIMEOUT };
-    let reply: Value = serde_json::from_slice(&ctx.call(cluster.member(name)?, request).await.ok()?.body).ok()?;
-    let warnings = reply["warnings"].as_array()?.iter().filter_map(Value::as_str);
-    Some(warnings.map(|warning| format!("on {name}: {warning}")).collect())
+    let request = routes::Parameters::request(&ParametersRequest { parameters: new, ..ParametersRequest::default() });
+    let reply = ctx.ask(cluster.member(name)?, request.within(TIMEOUT)).await.ok()?;
+    Some(reply.warnings.iter().map(|warning| format!("on {name}: {warning}")).collect())
 }
 
 /// The warnings for new values that the member's own file or variables override.
@@ -88,6 +86,8 @@ pub fn all(config: &Document) -> impl Iterator<Item = (&String, &String, &Value)
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]

@@ -1,10 +1,8 @@
 //! The cluster's side of `tamada init migrate`: copies one host's `pg_hba` and backup settings to `/config`, and reloads
 //! its agent. `tamada-init` edits the host's file in between.
 
-use std::time::Duration;
-
-use hyper::Method;
 use serde_json::{Value, json};
+use tamada_api::routes;
 use tamada_config::dynamic::resolve;
 use tamada_config::migration::{Migration, MigrationRefused, RunningCluster};
 use tamada_dcs::Change;
@@ -18,13 +16,11 @@ use super::{configured, read, warn};
 use crate::cli::Args;
 use crate::commands::config_key::{self, edited_concurrently};
 use crate::commands::show_config::effective;
-use crate::context::{Context, Request};
+use crate::context::Context;
 use crate::failure::Failure;
 use crate::members::NamedCluster;
 use crate::setup::Setup;
 use crate::{Console, Env, selection};
-
-const RELOAD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Reaches the cluster as `tamadactl` does, with the host's file.
 pub struct MigratedCluster;
@@ -59,8 +55,7 @@ impl RunningCluster for MigratedCluster {
     fn reload(&self, host: &Migration) -> Result<(), MigrationRefused> {
         run(host, async |ctx| {
             let (named, name) = (read(ctx, &Args::default()).await?, &host.name);
-            let request = Request { method: Method::POST, path: "/reload", body: None, timeout: RELOAD_TIMEOUT };
-            let reason = match ctx.call(selection::member(&named.cluster, name)?, request).await {
+            let reason = match ctx.call(selection::member(&named.cluster, name)?, routes::Reload::request()).await {
                 Ok(response) if response.status >= 300 => format!("status {}", response.status),
                 Ok(_) if has_secret_rule(host) => return Ok(()),
                 Ok(_) => return survey::await_loaded(ctx, &named, Some(name)).await,

@@ -4,23 +4,22 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use hyper::Method;
-use serde_json::{Value, json};
+use tamada_api::client::RouteError;
+use tamada_api::routes;
 use tamada_config::dynamic::shared_settings;
 use tamada_model::{Member, MemberName};
 use tamada_pg_client::hba::line;
 use tamada_pg_client::hba::line::LineError;
-use tamada_wire::hba::{HBA_PATH, HbaStatus, Override, Verdict};
+use tamada_wire::hba::{HbaRequest, HbaStatus, Override, Verdict};
 
 use super::{configured, warn};
 use crate::commands::edit_config::diff;
-use crate::context::{Context, Request};
+use crate::context::Context;
 use crate::failure::Failure;
 use crate::follower::{Follower, Poll};
 use crate::members::NamedCluster;
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
-const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
 /// On top of `ttl`, in which a member either reads `/config` or loses its key.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -37,30 +36,30 @@ pub enum NoStatus {
     Refused(u16),
 }
 
-pub struct Survey(BTreeMap<MemberName, Result<HbaStatus, NoStatus>>);
-
-async fn request(ctx: &Context, member: &Member, body: Option<&Value>) -> Result<HbaStatus, NoStatus> {
-    let timeout = if body.is_some() { CHECK_TIMEOUT } else { STATUS_TIMEOUT };
-    post(ctx, member, Request { method: Method::POST, path: HBA_PATH, body, timeout }, serde_json::from_value).await
+impl From<RouteError> for NoStatus {
+    fn from(error: RouteError) -> Self {
+        match error {
+            RouteError::NoResponse(error) => Self::Unreachable(error.to_string()),
+            RouteError::Unsupported => Self::TooOld,
+            RouteError::Denied(response) | RouteError::Failed(response) | RouteError::Malformed(response, _) => {
+                Self::Refused(response.status)
+            }
+        }
+    }
 }
 
-/// Sends a request that only Tamada knows.
-pub async fn post<T>(
-    ctx: &Context,
-    member: &Member,
-    request: Request<'_>,
-    parse: fn(Value) -> serde_json::Result<T>,
-) -> Result<T, NoStatus> {
-    let response = ctx.call(member, request).await.map_err(|error| NoStatus::Unreachable(error.to_string()))?;
-    let status = serde_json::from_slice(&response.body).and_then(parse);
-    status.map_err(|_| if response.status == 501 { NoStatus::TooOld } else { NoStatus::Refused(response.status) })
+pub struct Survey(BTreeMap<MemberName, Result<HbaStatus, NoStatus>>);
+
+async fn request(ctx: &Context, member: &Member, body: &HbaRequest) -> Result<HbaStatus, NoStatus> {
+    let request = routes::Hba::request(body);
+    Ok(ctx.ask(member, if body.rules.is_some() { request } else { request.within(STATUS_TIMEOUT) }).await?)
 }
 
 impl Survey {
     /// With `proposed`, each member also checks those rules.
     pub async fn take(ctx: &Context, named: &NamedCluster, proposed: Option<&[String]>) -> Self {
-        let (body, members) = (proposed.map(|rules| json!({"rules": rules})), &named.cluster.members);
-        let responses = join_all(members.values().map(|member| request(ctx, member, body.as_ref()))).await;
+        let (body, members) = (HbaRequest { rules: proposed.map(<[_]>::to_vec) }, &named.cluster.members);
+        let responses = join_all(members.values().map(|member| request(ctx, member, &body))).await;
         let lost = named.cluster.lost_members().map(|(name, _)| (name.clone(), Err(NoStatus::Down)));
         Self(members.keys().cloned().zip(responses).chain(lost).collect())
     }

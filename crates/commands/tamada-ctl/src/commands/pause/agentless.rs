@@ -4,14 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use hyper::Method;
+use tamada_api::routes;
 use tamada_config::secrets::{Name, role_login};
 use tamada_diagnose::secrets::in_dcs;
 use tamada_model::{Cluster, Credentials, Member, MemberName};
 use tamada_pg_client::{Client, ClientError, Host, Target};
-use tamada_wire::diagnostics::{DIAGNOSTICS_PATH, Diagnostics};
 
-use crate::context::{Context, Request};
+use crate::context::Context;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -43,18 +42,15 @@ pub async fn ask(ctx: &Context, cluster: &Cluster) -> Vec<(MemberName, Answer)> 
 
 /// The agents that neither this host nor another member reaches.
 async fn silent_agents<'c>(ctx: &Context, cluster: &'c Cluster) -> BTreeSet<&'c MemberName> {
-    let get = |member, path| ctx.call(member, Request { method: Method::GET, path, body: None, timeout: TIMEOUT });
-    let calls = cluster.members.values().map(|member| get(member, "/patroni"));
+    let calls = cluster.members.values().map(|member| ctx.call(member, routes::Status::request()));
     let responses = cluster.members.keys().zip(join_all(calls).await);
     let mut silent: BTreeSet<_> = responses.filter(|(_, response)| response.is_err()).map(|(name, _)| name).collect();
     if silent.is_empty() {
         return silent;
     }
     let others = cluster.members.iter().filter(|(name, _)| !silent.contains(name));
-    let responses = join_all(others.map(|(_, member)| get(member, DIAGNOSTICS_PATH))).await.into_iter().flatten();
-    let reports = responses.filter_map(|response| {
-        serde_json::from_slice(&response.body).and_then(serde_json::from_value::<Diagnostics>).ok()
-    });
+    let requests = others.map(|(_, member)| ctx.ask(member, routes::Diagnostics::request().within(TIMEOUT)));
+    let reports = join_all(requests).await.into_iter().flatten();
     for peer in reports.flat_map(|report| report.peers).filter(|peer| peer.rest_error.is_none()) {
         silent.retain(|name| name.as_str() != peer.member);
     }

@@ -3,23 +3,22 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use hyper::Method;
-use serde_json::{Value, json};
+use tamada_api::client::{Request, RouteError, Unexpected};
+use tamada_api::routes::{self, BesideBody};
 use tamada_model::{Member, MemberName, Role, WalBytes, units};
 use tamada_os::clock::Deadline;
 use tamada_wire::backups::{lsn_target, name_target, time_target};
-use tamada_wire::beside::{BESIDE_PATH, BesideResponse, CopyState, CopyStatus};
+use tamada_wire::beside::{BesideResponse, CopyState, CopyStatus};
 
-use super::{chosen_member, start_request};
+use super::{chosen_member, restore_fields};
 use crate::cli::{Args, DRY_RUN, KEEP, MEMBER, PORT, RESUME, SKIP_ARCHIVING, TARGET_LSN, TARGET_NAME, TARGET_TIME};
-use crate::commands::operation::{PROGRESS_INTERVAL, REQUEST_TIMEOUT, print};
-use crate::context::{Context, Request};
+use crate::commands::operation::{PROGRESS_INTERVAL, print};
+use crate::context::Context;
 use crate::failure::Failure;
 use crate::follower::{Follower, Poll};
 use crate::members::NamedCluster;
 use crate::outcome::describe_call_error;
 
-const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 /// The agent ends a restore that hangs, so the command gives up only on an agent that does not respond.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -40,7 +39,7 @@ impl From<RequestError> for Failure {
 }
 
 pub async fn restore(ctx: &mut Context, args: &Args, named: &NamedCluster) -> Result<(), Failure> {
-    let request = request(args)?;
+    let body = start_body(args)?;
     let (mut copies, errors) = find_copies(ctx, args, named).await?;
     copies.sort_by_key(|(_, copy)| copy.has_failed());
     if args.flag(RESUME) {
@@ -57,7 +56,7 @@ pub async fn restore(ctx: &mut Context, args: &Args, named: &NamedCluster) -> Re
     if !args.flag(DRY_RUN) && !args.flag(SKIP_ARCHIVING) {
         archive_last_wal(ctx, named).await;
     }
-    let copy = post(ctx, host, &request, REQUEST_TIMEOUT).await?;
+    let copy = post(ctx, host, routes::Beside::request(&body)).await?;
     if existing.is_some() {
         ctx.console.report.changed.set(false);
     }
@@ -77,7 +76,7 @@ pub async fn restore(ctx: &mut Context, args: &Args, named: &NamedCluster) -> Re
 pub async fn discard(ctx: &mut Context, args: &Args, named: &NamedCluster) -> Result<(), Failure> {
     let (copies, errors) = find_copies(ctx, args, named).await?;
     for (host, copy) in &copies {
-        post(ctx, *host, &json!({"action": "discard"}), REQUEST_TIMEOUT).await?;
+        post(ctx, *host, routes::Beside::request(&BesideBody::Discard)).await?;
         ctx.console.print(format_args!("Removed the copy on {}, which had the target {}.", host.0, copy.target));
     }
     if !errors.is_empty() {
@@ -91,24 +90,22 @@ pub async fn discard(ctx: &mut Context, args: &Args, named: &NamedCluster) -> Re
 }
 
 /// Checks the options before the primary is made to archive.
-fn request(args: &Args) -> Result<Value, Failure> {
+fn start_body(args: &Args) -> Result<BesideBody, Failure> {
     let (time, lsn, name) = (args.text(TARGET_TIME), args.text(TARGET_LSN), args.text(TARGET_NAME));
     let target = time.map(time_target).or(lsn.map(lsn_target)).or(name.map(name_target));
     target.transpose().map_err(|invalid| Failure::Command(invalid.to_string()))?;
     if args.integer(PORT).is_some_and(|port| !(1..=65535).contains(&port)) {
         return Err(Failure::command("--port must be from 1 to 65535"));
     }
-    let mut request = start_request(args);
-    request["port"] = json!(args.integer(PORT));
-    request["dry_run"] = json!(args.flag(DRY_RUN));
-    if let Some(text) = args.text(KEEP) {
-        // Without a unit, 48 would be seconds where hours were meant.
-        let seconds = units::integer(text, Some("s")).filter(|_| text.ends_with(char::is_alphabetic));
-        let seconds = seconds.and_then(|seconds| u32::try_from(seconds).ok()).filter(|seconds| *seconds > 0);
-        let invalid = || Failure::Command(format!("--keep {text:?} is not a duration such as 30min, 8h or 3d"));
-        request["keep"] = json!(seconds.ok_or_else(invalid)?);
-    }
-    Ok(request)
+    let keep = args.text(KEEP).map(seconds_to_keep).transpose()?;
+    Ok(BesideBody::Start { restore: restore_fields(args, args.flag(DRY_RUN)), port: args.integer(PORT), keep })
+}
+
+fn seconds_to_keep(text: &str) -> Result<u32, Failure> {
+    // Without a unit, 48 would be seconds where hours were meant.
+    let seconds = units::integer(text, Some("s")).filter(|_| text.ends_with(char::is_alphabetic));
+    let seconds = seconds.and_then(|seconds| u32::try_from(seconds).ok()).filter(|seconds| *seconds > 0);
+    seconds.ok_or_else(|| Failure::Command(format!("--keep {text:?} is not a duration such as 30min, 8h or 3d")))
 }
 
 /// The copies of `--member` or of all members, and the errors of members that may have one too.
@@ -140,7 +137,7 @@ async fn archive_last_wal(ctx: &mut Context, named: &NamedCluster) {
     };
     ctx.console.print(format_args!("{} archives its last WAL.", primary.0));
     ctx.console.flush();
-    if let Err(error) = post(ctx, primary, &json!({"action": "archive"}), REQUEST_TIMEOUT).await {
+    if let Err(error) = post(ctx, primary, routes::Beside::request(&BesideBody::Archive)).await {
         ctx.console.warn(format_args!("{error}; only the WAL that is already archived can be replayed"));
     }
 }
@@ -197,25 +194,23 @@ fn gone((name, _): Host) -> Failure {
 }
 
 async fn status(ctx: &Context, host: Host<'_>) -> Result<Option<CopyStatus>, RequestError> {
-    post(ctx, host, &json!({"action": "status"}), STATUS_TIMEOUT).await
+    post(ctx, host, BesideBody::status_request()).await
 }
 
 async fn post(
     ctx: &Context,
     (name, member): Host<'_>,
-    body: &Value,
-    timeout: Duration,
+    request: Request<BesideResponse>,
 ) -> Result<Option<CopyStatus>, RequestError> {
-    let failed = |why: String| RequestError::Failed(name.clone(), why);
-    let response =
-        ctx.call(member, Request { method: Method::POST, path: BESIDE_PATH, body: Some(body), timeout }).await;
-    let response = response.map_err(|error| failed(format!("no response: {}", describe_call_error(error))))?;
-    match response.status {
-        200 => serde_json::from_slice(&response.body)
-            .map(|BesideResponse { copy }| copy)
-            .map_err(|error| failed(format!("the response is not understood: {error}"))),
-        401 => Err(failed("it refuses the credentials; set ctl.authentication".to_owned())),
-        501 => Err(RequestError::Unsupported(name.clone())),
-        _ => Err(failed(response.text().to_string())),
-    }
+    let why = match ctx.ask(member, request).await {
+        Ok(BesideResponse { copy }) => return Ok(copy),
+        Err(RouteError::Unsupported) => return Err(RequestError::Unsupported(name.clone())),
+        Err(RouteError::NoResponse(error)) => format!("no response: {}", describe_call_error(error)),
+        Err(RouteError::Denied(Unexpected { status: 401, .. })) => {
+            "it refuses the credentials; set ctl.authentication".to_owned()
+        }
+        Err(RouteError::Denied(response) | RouteError::Failed(response)) => response.text,
+        Err(RouteError::Malformed(_, problem)) => format!("the response is not understood: {problem}"),
+    };
+    Err(RequestError::Failed(name.clone(), why))
 }

@@ -1,12 +1,15 @@
 //! Follows a point-in-time recovery through its phases, and asks before the promotion.
 
+use tamada_api::routes::{self, PitrBody};
 use tamada_diagnose::way_back::abort_obstacle;
 use tamada_model::{Cluster, Member, MemberName, NoWayBack, Pitr, PitrPhase, Role};
 use tamada_os::clock::Deadline;
-use tamada_wire::rest::{MemberStatus, parse_progress};
+use tamada_wire::rest::parse_progress;
 
 use crate::cli::{Args, FORCE};
-use crate::commands::operation::{PHASE_TIMEOUT, PROGRESS_INTERVAL, Steps, get, print, stalled, until_members_run};
+use crate::commands::operation::{
+    PHASE_TIMEOUT, PROGRESS_INTERVAL, STATUS_TIMEOUT, Steps, print, stalled, until_members_run,
+};
 use crate::console::Confirmation;
 use crate::context::Context;
 use crate::failure::Failure;
@@ -55,7 +58,7 @@ pub async fn to_the_end(ctx: &mut Context, args: &Args, named: &NamedCluster, id
                 if !wants_promotion(ctx, args, pitr, member).await? {
                     return Err(Failure::Command(format!("{} was not promoted\nHint: {choices}", pitr.member)));
                 }
-                super::change(ctx, &named, pitr, "promote").await?;
+                super::change(ctx, &named, PitrBody::Promote { id: pitr.id }).await?;
             }
             (PitrPhase::Restoring, Some(member)) if next_progress.has_passed() => {
                 next_progress = Deadline::after(PROGRESS_INTERVAL);
@@ -142,10 +145,11 @@ async fn wants_promotion(ctx: &mut Context, args: &Args, pitr: &Pitr, member: &M
 
 /// How far the restore, or else the replay, has come.
 async fn progress(ctx: &Context, member: &Member) -> Option<String> {
-    if let Some(progress) = parse_progress(&get(ctx, member, "/tamada/progress").await?) {
+    let response = ctx.call(member, routes::Progress::request()).await.ok()?;
+    if let Some(progress) = parse_progress(&serde_json::from_slice(&response.body).ok()?) {
         return Some(progress.to_string());
     }
-    let status = MemberStatus::of(&get(ctx, member, "/patroni").await?);
+    let status = ctx.ask(member, routes::Status::request().within(STATUS_TIMEOUT)).await.ok()?;
     let lsn = status.replayed_location?;
     Some(match status.replayed_timestamp {
         Some(at) => format!("replayed up to {lsn}, {at}"),

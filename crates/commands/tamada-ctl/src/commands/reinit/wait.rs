@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use hyper::Method;
-use serde_json::Value;
+use tamada_api::routes;
 use tamada_model::{Member, MemberName, State};
 use tamada_wire::rest::{MemberStatus, parse_progress};
 
 use super::progress_bar;
-use crate::context::{Context, Request};
+use crate::context::Context;
 use crate::failure::Failure;
 use crate::follower::{self, Follower, Poll};
 use crate::selection::{Clusters, join_names};
@@ -132,17 +131,12 @@ async fn show_progress(ctx: &mut Context, clusters: &Clusters, names: &[MemberNa
     }
     let mut copies = Vec::new();
     for name in names {
-        let document = get(ctx, clusters.member(name), "/tamada/progress").await;
+        let document = ctx.ask(clusters.member(name), routes::Progress::request().within(POLL_TIMEOUT)).await.ok();
         copies.extend(document.as_ref().and_then(parse_progress).map(|progress| (name.clone(), progress)));
     }
     ctx.console.show_progress(&progress_bar::line(&copies));
 }
 
 async fn status(ctx: &Context, member: &Member) -> MemberStatus {
-    MemberStatus::of(&get(ctx, member, "/patroni").await.unwrap_or_default())
-}
-
-async fn get(ctx: &Context, member: &Member, path: &'static str) -> Option<Value> {
-    let request = Request { method: Method::GET, path, body: None, timeout: POLL_TIMEOUT };
-    serde_json::from_slice(&ctx.call(member, request).await.ok()?.body).ok()
+    ctx.status_of(member).await.unwrap_or_default()
 }

@@ -10,9 +10,9 @@ mod successor;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use hyper::Method;
-use serde_json::{Value, json};
-use tamada_api::client::Response;
+use serde_json::json;
+use tamada_api::client::{Request, Response};
+use tamada_api::routes;
 use tamada_model::document::boolean;
 use tamada_model::restart_parameters::LimitChange;
 use tamada_model::{Action, CandidateRule, MemberName, PendingRestart};
@@ -23,7 +23,7 @@ use crate::cli::{ALL, Args, TIMEOUT};
 use crate::commands::operation::left_behind;
 use crate::commands::reload::{RELOAD_TIME, loop_wait};
 use crate::commands::switchover;
-use crate::context::{Context, Request};
+use crate::context::Context;
 use crate::failure::Failure;
 use crate::follower::{self, Follower, Poll};
 use crate::format::Format;
@@ -339,16 +339,9 @@ impl Rolling<'_> {
         super::start_timeout(self.args, self.named).max(MIN_TIMEOUT)
     }
 
-    async fn post(
-        &self,
-        ctx: &mut Context,
-        name: &MemberName,
-        path: &str,
-        body: &Value,
-        timeout: Duration,
-    ) -> Result<Response, String> {
+    async fn post(&self, ctx: &mut Context, name: &MemberName, request: Request) -> Result<Response, String> {
         let member = self.named.cluster.member(name).ok_or_else(|| format!("{name} has left the cluster"))?;
-        let request = Request { method: Method::POST, path, body: Some(body), timeout };
+        let path = request.route().path;
         let result = ctx.call_slow(&self.named.scope, name, member, request).await;
         result.map_err(|error| format!("{name} did not respond to POST {path} ({})", describe_call_error(error)))
     }
@@ -357,7 +350,8 @@ impl Rolling<'_> {
     async fn restart(&self, ctx: &mut Context, name: &MemberName) -> Result<MemberStatus, String> {
         let old = self.status(ctx, name).await?;
         let body = self.args.text(TIMEOUT).map_or_else(|| json!({}), |timeout| json!({"timeout": timeout}));
-        let response = self.post(ctx, name, "/restart", &body, super::request_timeout(self.args, self.named)).await?;
+        let request = routes::Restart::request(&body).within(super::request_timeout(self.args, self.named));
+        let response = self.post(ctx, name, request).await?;
         if response.status != 200 {
             return Err(refusal(name, &response));
         }
@@ -470,7 +464,7 @@ impl Rolling<'_> {
         if let Some(candidate) = candidate {
             body["candidate"] = candidate.as_str().into();
         }
-        let response = self.post(ctx, self.leader, "/switchover", &body, timeout).await?;
+        let response = self.post(ctx, self.leader, routes::Switchover::request(&body).within(timeout)).await?;
         if response.status == 200 {
             ctx.console.print(response.text());
         } else if let Some(leader) = switchover::await_slow_handover(ctx, self.named, &response).await {

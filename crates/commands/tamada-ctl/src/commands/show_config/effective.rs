@@ -1,23 +1,20 @@
 //! `show-config --effective`: prints the settings that one member's agent runs with, and where each comes from.
 
-use std::time::Duration;
-
-use hyper::Method;
 use serde_json::{Value, json};
+use tamada_api::client::RouteError;
+use tamada_api::routes;
 use tamada_config::yaml;
 use tamada_model::MemberName;
-use tamada_wire::diagnostics::{SETTINGS_PATH, Setting, Settings};
+use tamada_wire::diagnostics::{Setting, Settings};
 use tamada_wire::json;
 
 use crate::cli::{Args, EFFECTIVE};
-use crate::context::{Context, Request};
+use crate::context::Context;
 use crate::failure::Failure;
 use crate::format::{EmptyCells, Format, Sheet};
 use crate::formation;
 use crate::members::NamedCluster;
 use crate::selection::join_names;
-
-const TIMEOUT: Duration = Duration::from_secs(5);
 
 pub async fn show(ctx: &mut Context, args: &Args, named: &NamedCluster) -> Result<(), Failure> {
     let settings = fetch(ctx, named, args.text(EFFECTIVE).map(MemberName::new)).await?;
@@ -47,18 +44,19 @@ pub async fn fetch(ctx: &Context, named: &NamedCluster, wanted: Option<MemberNam
         Failure::Command(format!("Cluster {scope} has no member {name}; {members}"))
             .with_hints(named.group.map(|_| "--group selects another Citus group".to_owned()))
     })?;
-    let request = Request { method: Method::POST, path: SETTINGS_PATH, body: None, timeout: TIMEOUT };
-    let response = ctx.call(member, request).await;
-    let response = response.map_err(|error| Failure::Command(format!("{name} does not respond: {error}")))?;
-    let settings = serde_json::from_slice(&response.body).and_then(serde_json::from_value::<Settings>).ok();
-    settings.ok_or_else(|| {
-        Failure::Command(match response.status {
-            401 | 403 => format!(
+    ctx.ask(member, routes::Settings::request()).await.map_err(|error| {
+        Failure::Command(match error {
+            RouteError::NoResponse(error) => format!("{name} does not respond: {error}"),
+            RouteError::Denied(response) => format!(
                 "{name} refused the request ({}); it needs the same credentials and address as a restart",
-                response.text().trim()
+                response.text.trim()
             ),
-            501 => format!("{name} runs Patroni or an older Tamada, which cannot report its settings"),
-            status => format!("The response of {name} (status {status}) holds no settings"),
+            RouteError::Unsupported => {
+                format!("{name} runs Patroni or an older Tamada, which cannot report its settings")
+            }
+            RouteError::Failed(response) | RouteError::Malformed(response, _) => {
+                format!("The response of {name} (status {}) holds no settings", response.status)
+            }
         })
     })
 }

@@ -2,17 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::future::join_all;
-use hyper::Method;
+use tamada_api::routes;
 use tamada_model::{Cluster, Member, MemberName};
-use tamada_wire::equivalence::{Comparison, EQUIVALENCE_PATH};
 
-use crate::context::{Context, Request};
-
-/// A member responds within 3 s, if need be with its former result.
-const TIMEOUT: Duration = Duration::from_secs(4);
+use crate::context::Context;
 
 /// Why a member has no current and complete result.
 pub type Unchecked = BTreeMap<MemberName, String>;
@@ -36,9 +31,7 @@ async fn refresh(ctx: &Context, member: &mut Member) -> Option<String> {
     if !has_check && member.agent.is_none() {
         return None;
     }
-    let request = Request { method: Method::POST, path: EQUIVALENCE_PATH, body: None, timeout: TIMEOUT };
-    let response = ctx.call(member, request).await.ok();
-    let Some(comparison) = response.and_then(|it| serde_json::from_slice::<Comparison>(&it.body).ok()) else {
+    let Ok(comparison) = ctx.ask(member, routes::Equivalence::request()).await else {
         return has_check.then(|| "its agent has sent no result".to_owned());
     };
     if !comparison.is_pending || !comparison.differences.is_empty() {

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use hyper::Method;
+use tamada_api::routes;
 use tamada_model::{Lsn, Member, MemberName, PeerResponse};
 use tamada_wire::rest::parse_peer_status;
 
-use crate::context::{Context, Request};
+use crate::context::Context;
 use crate::members::NamedCluster;
 
 /// The warnings to show before the confirmation. A cluster that has never published a position gets none.
@@ -65,7 +65,7 @@ fn position(named: &NamedCluster, member: &Member) -> Option<Lsn> {
 pub async fn slots(ctx: &Context, named: &NamedCluster, candidate: &MemberName) -> Option<String> {
     let required = &named.cluster.status.logical_slots;
     let member = named.cluster.member(candidate).filter(|_| !required.is_empty())?;
-    let request = Request { method: Method::GET, path: "/patroni", body: None, timeout: Duration::from_secs(2) };
+    let request = routes::Status::request().within(Duration::from_secs(2));
     let PeerResponse::Answered(status) = parse_peer_status(&ctx.call(member, request).await.ok()?.body) else {
         return None;
     };

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use tamada_api::routes;
 use tamada_diagnose::upgrade::{follow_ups, headline, next_step, state};
 use tamada_model::{Cluster, FollowUp, Severity, Upgrade, UpgradePhase, UpgradeStep};
 use tamada_wire::events::one_line;
-use tamada_wire::rest::MemberWhy;
 
 use super::{command, plan};
-use crate::commands::operation::{PHASE_TIMEOUT, Steps, get, print, stalled, until_members_run};
+use crate::commands::operation::{PHASE_TIMEOUT, STATUS_TIMEOUT, Steps, print, stalled, until_members_run};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::follower::{Follower, Poll};
@@ -66,7 +66,7 @@ pub async fn extension_updates(ctx: &mut Context, named: &NamedCluster) -> Resul
 /// Why the new primary does not serve, and the way out, as its agent has said for a few seconds.
 async fn start_failure(ctx: &Context, cluster: &Cluster, upgrade: &Upgrade) -> Option<[String; 2]> {
     let name = (upgrade.phase == UpgradePhase::Starting).then(|| cluster.leader_name().unwrap_or(&upgrade.leader))?;
-    let why: MemberWhy = serde_json::from_value(get(ctx, cluster.member(name)?, "/tamada/why").await?).ok()?;
+    let why = ctx.ask(cluster.member(name)?, routes::Why::request().within(STATUS_TIMEOUT)).await.ok()?.member;
     let lasts = why.severity == Severity::Warning.text() && why.seconds >= Some(LASTING_SECONDS);
     let (cause, hint) = why.cause.zip(why.hint).filter(|_| lasts)?;
     Some([format!("  {name}: {}", one_line(&cause)), format!("  Hint: {}", one_line(&hint))])

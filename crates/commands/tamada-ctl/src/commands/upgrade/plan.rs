@@ -2,12 +2,11 @@
 
 use std::time::Duration;
 
-use hyper::Method;
-use serde_json::Value;
+use tamada_api::routes;
 use tamada_model::{MemberName, Upgrade, UpgradePlan, rough_duration};
-use tamada_wire::diagnostics::SETTINGS_PATH;
 
-use crate::context::{Context, Request};
+use crate::commands::operation::STATUS_TIMEOUT;
+use crate::context::Context;
 use crate::members::NamedCluster;
 use crate::selection::join_names;
 
@@ -15,7 +14,6 @@ use crate::selection::join_names;
 const OTHER_STEPS: Duration = Duration::from_secs(3);
 /// The rehearsal has no data to link, no WAL to flush and no clients. On busy hosts, pauses were up to 1.8 times as long.
 const UNDER_LOAD: u32 = 2;
-const SETTINGS_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub fn describe(named: &NamedCluster, upgrade: &Upgrade) -> String {
     let Upgrade { leader, reserve, plan: UpgradePlan { from, to, .. }, .. } = upgrade;
@@ -40,11 +38,10 @@ pub fn describe(named: &NamedCluster, upgrade: &Upgrade) -> String {
 
 /// The leader's `pgbouncer.max_pause`, if it pauses a PgBouncer.
 pub async fn max_pause(ctx: &Context, named: &NamedCluster) -> Option<Duration> {
-    let request = Request { method: Method::POST, path: SETTINGS_PATH, body: None, timeout: SETTINGS_TIMEOUT };
-    let response = ctx.call(named.cluster.leader_member()?, request).await.ok()?;
-    let body: Value = serde_json::from_slice(&response.body).ok()?;
-    let setting = body["settings"].as_array()?.iter().find(|setting| setting["key"] == "pgbouncer.max_pause")?;
-    Duration::try_from_secs_f64(tamada_model::document::scalar_text(&setting["value"]).parse().ok()?).ok()
+    let request = routes::Settings::request().within(STATUS_TIMEOUT);
+    let settings = ctx.ask(named.cluster.leader_member()?, request).await.ok()?.settings;
+    let setting = settings.iter().find(|setting| setting.key == "pgbouncer.max_pause")?;
+    Duration::try_from_secs_f64(tamada_model::document::scalar_text(&setting.value).parse().ok()?).ok()
 }
 
 /// `pg_upgrade` is the time that the leader's check expects for that program.

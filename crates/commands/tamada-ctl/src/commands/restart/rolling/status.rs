@@ -1,19 +1,16 @@
 //! What a rolling restart needs from a member's `GET /patroni`. The member keys are up to `loop_wait` old.
 
-use std::time::Duration;
-
+use tamada_api::routes;
 use tamada_model::{MemberName, State};
 use tamada_wire::rest::MemberStatus;
 
-use crate::context::{Context, Request};
+use crate::context::Context;
 use crate::members::NamedCluster;
-
-const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The error is in the words that follow the member's name.
 pub async fn of_running(ctx: &Context, named: &NamedCluster, name: &MemberName) -> Result<MemberStatus, String> {
     let member = named.cluster.member(name).ok_or("has left the cluster")?;
-    let response = ctx.call(member, Request::status(TIMEOUT)).await;
+    let response = ctx.call(member, routes::Status::request()).await;
     let response = response.map_err(|error| format!("does not respond ({error})"))?;
     match MemberStatus::parse(&response.body) {
         None => Err(format!("responds with status {} and no JSON", response.status)),
