@@ -124,3 +124,13 @@ async fn the_manifest_is_served_only_to_an_authenticated_member_while_linking() 
         assert!(response.starts_with(status), "{phase} {leader} {body}: {response}");
     }
 }
+
+#[tokio::test]
+async fn the_query_decides_whether_a_listing_of_backups_needs_the_password() {
+    let authentication = Some(BasicAuth { username: "admin".into(), password: Secret::new("s3:cret") });
+    let server = start_with(fixture::leader(), tamada_model::RestApiConfig { authentication, ..config() });
+    for (query, status) in [("", "401"), ("?repos=all", "401"), ("?archive=true", "401"), ("?archive=false", "409")] {
+        let response = server.call("GET", &format!("/tamada/backups{query}"), "").await;
+        assert!(response.starts_with(status), "{query}: {response}");
+    }
+}

@@ -137,3 +137,24 @@ async fn failsafe_requests_are_validated_and_forwarded() {
         other => panic!("{other:?}"),
     }
 }
+
+/// The fake agent has no services, so a request that is passed on gets 501.
+#[tokio::test]
+async fn the_body_for_a_service_is_parsed_before_it_is_passed_on() {
+    let server = start(fixture::leader());
+    for (path, body, response) in [
+        ("/tamada/hba", "", "501 page"),
+        ("/tamada/hba", "{}", "501 page"),
+        ("/tamada/hba", r#"{"rules": ["x"]}"#, "501 page"),
+        ("/tamada/hba", r#"{"rules": null}"#, "400 rules must be a list of strings"),
+        ("/tamada/parameters", "", "400 page"),
+        ("/tamada/parameters", r#"{"parameters": 1}"#, "400 parameters must be an object"),
+        ("/tamada/backups/trial", r#"{"mark": "x"}"#, "400 repository and secrets must be strings, and mark a number"),
+        ("/tamada/events", r#"{"scope": 1}"#, "400 page"),
+        ("/tamada/settings", "no JSON", "501 page"),
+        ("/mpp", "", "501 page"),
+        ("/citus", "no JSON", "400 page"),
+    ] {
+        assert_eq!(server.call("POST", path, body).await, response, "{path} {body}");
+    }
+}
