@@ -186,12 +186,7 @@ mod tests {
         let text = render::configuration(&cluster, &cluster.hosts[0], &Secrets::generate().unwrap());
         let file = tamada_config::yaml::parse(&text).unwrap();
         let page = tamada_config::reference_markdown(file.as_object().unwrap());
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/reference/configuration.md");
-        if std::env::var_os("UPDATE_DOCS").is_some() {
-            std::fs::write(path, &page).unwrap();
-        }
-        let is_current = std::fs::read_to_string(path).unwrap() == page;
-        assert!(is_current, "{path} is stale; regenerate it with: UPDATE_DOCS=1 cargo test -p tamada-init");
+        tamada_testing::assert_generated("docs/reference/configuration.md", &page);
     }
 
     #[test]

@@ -1,7 +1,8 @@
 //! Test helpers that several crates share: certificates, race-free ports and scripts, a name with several addresses,
-//! member names, skipping, and real DCS servers.
+//! member names, generated pages, skipping, and real DCS servers.
 
 mod clock;
+mod generated;
 mod names;
 mod pki;
 mod pool;
@@ -10,6 +11,7 @@ mod scripts;
 pub mod servers;
 mod skip;
 
+pub use generated::{assert_generated, repository_file};
 pub use names::odd_names;
 pub use pki::Pki;
 pub use pool::Pool;

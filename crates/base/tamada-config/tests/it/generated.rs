@@ -41,13 +41,5 @@ fn the_reference_lists_every_row() {
 
 #[test]
 fn the_schema_is_up_to_date() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../packaging/cluster.schema.json");
-    let schema = tamada_config::schema::json_schema();
-    if std::env::var_os("UPDATE_DOCS").is_some() {
-        std::fs::write(path, &schema).expect("the file is writable");
-    }
-    assert!(
-        std::fs::read_to_string(path).is_ok_and(|stored| stored == schema),
-        "the schema is stale; regenerate it with: UPDATE_DOCS=1 cargo test -p tamada-config"
-    );
+    tamada_testing::assert_generated("packaging/cluster.schema.json", &tamada_config::schema::json_schema());
 }

@@ -3,6 +3,7 @@
 
 use clap::{Arg, Command};
 use tamada_model::{Action, Ongoing};
+use tamada_testing::{assert_generated, repository_file};
 
 const END: &str = "<!-- End of the generated part. -->\n";
 
@@ -44,16 +45,11 @@ fn heading(ongoing: Ongoing) -> &'static str {
 }
 
 fn assert_current(name: &str, source: &str, generated: &str) {
-    let path = format!("{}/../../../{name}", env!("CARGO_MANIFEST_DIR"));
     let begin = format!("<!-- Generated from {source}; do not edit. -->\n");
-    let page = std::fs::read_to_string(&path).unwrap();
+    let page = std::fs::read_to_string(repository_file(name)).unwrap();
     let (before, rest) = page.split_once(&begin).expect("the page has the opening marker");
     let (_, after) = rest.split_once(END).expect("the page has the closing marker");
-    let current = format!("{before}{begin}{generated}\n{END}{after}");
-    if std::env::var_os("UPDATE_DOCS").is_some() {
-        return std::fs::write(path, current).unwrap();
-    }
-    assert!(page == current, "{name} is stale; run `UPDATE_DOCS=1 cargo test -p tamada-ctl --lib`");
+    assert_generated(name, &format!("{before}{begin}{generated}\n{END}{after}"));
 }
 
 fn sections(command: &mut Command) -> String {
