@@ -200,7 +200,7 @@ pub fn home() -> Option<String> {
 
 /// The name of this host, and its first address, IPv4 before IPv6.
 pub fn host() -> Option<(String, String)> {
-    let name = fs::read_to_string("/proc/sys/kernel/hostname").ok()?.trim().to_owned();
+    let name = tamada_os::host::name()?;
     let mut addresses: Vec<SocketAddr> = (name.as_str(), 0).to_socket_addrs().ok()?.collect();
     addresses.sort_by_key(SocketAddr::is_ipv6);
     let address = addresses.first()?.ip().to_string();

@@ -1,8 +1,10 @@
-//! What a process gets from its own host, without a network or a child: the clocks, files, privileges and the terminal.
+//! What a process gets from its own host, without a network or a child: its name, the clocks, files, privileges and
+//! the terminal.
 
 pub mod clock;
 pub mod file;
 pub mod hidden_input;
+pub mod host;
 pub mod privilege;
 pub mod replaced;
 

@@ -104,8 +104,7 @@ impl Host {
     pub fn read() -> Self {
         let text = |text: std::ffi::OsString| text.to_string_lossy().into_owned();
         let variables = std::env::vars_os().map(|(name, value)| (text(name), text(value))).collect();
-        let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned();
-        Self { variables, name }
+        Self { variables, name: tamada_os::host::name().unwrap_or_default() }
     }
 }
 

@@ -199,8 +199,8 @@ async fn keep_renewing(dcs: Arc<dyn Dcs>, own: CommandClaim) {
 /// Enough to find the person and the process.
 fn operator(ctx: &Context) -> String {
     let user = ctx.env.get("SUDO_USER").map_or_else(tamada_pg_client::os_user_name, str::to_owned);
-    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    format!("{user} on {} (pid {})", host.trim(), std::process::id())
+    let host = tamada_os::host::name().unwrap_or_default();
+    format!("{user} on {host} (pid {})", std::process::id())
 }
 
 #[cfg(test)]

@@ -5,6 +5,8 @@
 
 use std::path::Path;
 
+use tamada_os::host;
+
 use super::service::{Service, has_systemd, properties};
 use crate::render::{CONFIG_DIR, MEMBER_FILE, MEMORY_BY_INSTALL};
 
@@ -14,13 +16,14 @@ const KEY: &str = "  default_parameters: {";
 /// in another directory than the packaged unit's may share the machine with others, and gets none.
 pub fn complete(text: &str, config_dir: &str) -> String {
     let read = |path: &Path| crate::files::read_regular(path).ok();
+    let sized = |process, limits: &str| Some(parameters(usable_bytes(host::memory()?, read, process, limits)));
     let line = match read(&Path::new(config_dir).join(MEMBER_FILE)) {
         _ if text.contains("\n  default_parameters:") => None,
         Some(installed) => installed.lines().find(|line| line.starts_with(KEY)).map(str::to_owned),
         None if config_dir != CONFIG_DIR => None,
         // The limits of the operator's session are not those of the service.
-        None if has_systemd() => usable_bytes(read, "1", &unit_limits()).map(parameters),
-        None => usable_bytes(read, "self", "").map(parameters),
+        None if has_systemd() => sized("1", &unit_limits()),
+        None => sized("self", ""),
     };
     text.replace(MEMORY_BY_INSTALL, line.as_deref().unwrap_or(MEMORY_BY_INSTALL))
 }
@@ -43,10 +46,7 @@ fn unit_limits() -> String {
 }
 
 /// The least of the machine's memory, `limits`, and those of the process's control group and its ancestors.
-fn usable_bytes(read: impl Fn(&Path) -> Option<String>, process: &str, limits: &str) -> Option<u64> {
-    let machine = read(Path::new("/proc/meminfo"))?;
-    let total = machine.lines().find_map(|line| line.strip_prefix("MemTotal:")?.strip_suffix("kB"))?;
-    let total = total.trim().parse::<u64>().ok()? << 10;
+fn usable_bytes(machine: u64, read: impl Fn(&Path) -> Option<String>, process: &str, limits: &str) -> u64 {
     let mut limits: Vec<String> = limits.lines().map(str::to_owned).collect();
     for line in read(&Path::new("/proc").join(process).join("cgroup")).unwrap_or_default().lines() {
         let (root, files, group): (_, &[&str], _) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
@@ -58,7 +58,7 @@ fn usable_bytes(read: impl Fn(&Path) -> Option<String>, process: &str, limits: &
             limits.extend(files.iter().filter_map(|file| read(&Path::new(root).join(group).join(file))));
         }
     }
-    limits.iter().filter_map(|limit| limit.trim().parse().ok()).chain([total]).min()
+    limits.iter().filter_map(|limit| limit.trim().parse().ok()).fold(machine, u64::min)
 }
 
 #[cfg(test)]
@@ -69,7 +69,6 @@ mod tests {
     fn the_lowest_limit_counts() {
         let usable = |groups: &str, limits: &str| {
             let files = [
-                ("/proc/meminfo", "MemTotal:       8 kB\nMemFree: 1 kB\n"),
                 ("/proc/1/cgroup", groups),
                 ("/sys/fs/cgroup/a/b/memory.max", "max\n"),
                 ("/sys/fs/cgroup/a/memory.max", "4000\n"),
@@ -77,7 +76,7 @@ mod tests {
                 ("/sys/fs/cgroup/memory/memory.limit_in_bytes", "3000\n"),
             ];
             let read = |path: &Path| Some(files.iter().find(|(name, _)| Path::new(name) == path)?.1.to_owned());
-            usable_bytes(read, "1", limits).unwrap()
+            usable_bytes(8192, read, "1", limits)
         };
         let groups = ["", "0::/large", "0::/a/b", "5:cpu:/a\n4:memory:/docker/outside\n0::/"];
         assert_eq!(groups.map(|groups| usable(groups, "")), [8192, 8192, 4000, 3000]);

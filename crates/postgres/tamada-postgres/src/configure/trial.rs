@@ -161,8 +161,7 @@ pub(super) fn parameters(config: &PostgresConfig, role: Role) -> Parameters {
 
 /// In bytes.
 fn host_memory() -> Option<i64> {
-    let text = std::fs::read_to_string("/proc/meminfo").ok()?;
-    units::integer(text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?, Some("B"))
+    tamada_os::host::memory()?.try_into().ok()
 }
 
 /// `None` if the postmaster ended early without a message. The log also has the environment, so it is never quoted whole.

@@ -2,6 +2,8 @@
 
 use std::fs;
 
+use tamada_os::host::kilobytes;
+
 pub(crate) struct Pool {
     pub page_kb: u64,
     /// The size that `vm.nr_hugepages` counts. It is 512 MB on arm64 with 64 kB pages.
@@ -19,14 +21,14 @@ impl Pool {
     }
 
     fn of(page_kb: Option<u64>, postmaster: Option<i32>, read: impl Fn(&str) -> String) -> Self {
-        let default_kb = sizes(&read("/proc/meminfo"), "Hugepagesize:").next().unwrap_or(2048);
+        let default_kb = kilobytes(&read("/proc/meminfo"), "Hugepagesize:").next().unwrap_or(2048);
         let page_kb = page_kb.unwrap_or(default_kb);
         let count = |name: &str| {
             let text = read(&counter_file(page_kb, name));
             text.trim().parse::<u64>().unwrap_or_default()
         };
         let mappings = postmaster.map(|pid| read(&format!("/proc/{pid}/smaps"))).unwrap_or_default();
-        let mappings = sizes(&mappings, "Size:").zip(sizes(&mappings, "KernelPageSize:"));
+        let mappings = kilobytes(&mappings, "Size:").zip(kilobytes(&mappings, "KernelPageSize:"));
         Self {
             page_kb,
             default_kb,
@@ -54,11 +56,6 @@ impl Pool {
 
 fn counter_file(page_kb: u64, name: &str) -> String {
     format!("/sys/kernel/mm/hugepages/hugepages-{page_kb}kB/{name}_hugepages")
-}
-
-/// The numbers in lines such as `Size:   2048 kB`.
-fn sizes<'t>(text: &'t str, label: &'t str) -> impl Iterator<Item = u64> + 't {
-    text.lines().filter_map(move |line| line.strip_prefix(label)?.split_whitespace().next()?.parse().ok())
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tamada_dcs_lock::name::with_refusal;
 use tamada_model::{AgentId, Cluster, Code, Duplicate, MemberName};
-use tamada_os::clock;
+use tamada_os::{clock, host};
 use tamada_wire::keys::{duplicates_json, parse_duplicates};
 
 use crate::{AuxiliaryKey, Dcs};
@@ -16,7 +16,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 pub async fn record(dcs: &dyn Dcs, name: &MemberName, agent: AgentId, api_url: &str, owner_api_url: &str) {
     let Ok(key) = dcs.read_auxiliary(AuxiliaryKey::Duplicates, TIMEOUT).await else { return };
     let entries = key.as_ref().map(|key| parse_duplicates(key.value.as_bytes())).unwrap_or_default();
-    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned();
+    let host = host::name().unwrap_or_default();
     let (api_url, owner_api_url) = (api_url.to_owned(), owner_api_url.to_owned());
     let refused = Duplicate { name: name.clone(), agent, host, api_url, owner_api_url, seen_at: clock::now().wall };
     let Some(entries) = with_refusal(entries, refused) else { return };
