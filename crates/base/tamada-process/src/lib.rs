@@ -6,6 +6,7 @@
 pub mod activity;
 pub mod allocator;
 pub mod child;
+pub mod control_group;
 pub mod disk;
 pub mod file_limit;
 pub mod foreign_variables;

@@ -8,6 +8,7 @@ use tamada_dcs_backends::{consul, etcd3};
 use tamada_model::{DcsConfig, Mono};
 use tamada_os::clock::{self, Deadline};
 use tamada_process::child;
+use tamada_process::control_group::ControlGroups;
 use tamada_wire::diagnostics::Preconditions;
 use tokio::sync::Mutex;
 
@@ -55,9 +56,9 @@ async fn read_dcs(config: &DcsConfig, facts: &mut Preconditions) -> Result<(), S
 
 /// `KillMode`, and whether `RemoveIPC` applies, if the agent is the main process of a system service.
 async fn systemd() -> Result<(Option<String>, bool), String> {
-    let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    let groups = ControlGroups::of("self").unwrap_or_default();
     let is_service = std::os::unix::process::parent_id() == 1 && Path::new("/run/systemd/system").exists();
-    let Some(unit) = unit(&groups).filter(|_| is_service) else { return Ok((None, false)) };
+    let Some(unit) = groups.service().filter(|_| is_service) else { return Ok((None, false)) };
     let shown = output("systemctl", &["show", "--property=MainPID,KillMode", unit]).await?;
     let property = |name: &str| shown.lines().find_map(|line| line.strip_prefix(name)).map(str::to_owned);
     if property("MainPID=") != Some(std::process::id().to_string()) {
@@ -69,10 +70,6 @@ async fn systemd() -> Result<(Option<String>, bool), String> {
         // Without an argument, it shows the properties of systemd-logind itself.
         && output("loginctl", &["show-session", "--property=RemoveIPC"]).await?.trim() == "RemoveIPC=yes";
     Ok((property("KillMode="), removes_ipc))
-}
-
-fn unit(groups: &str) -> Option<&str> {
-    groups.lines().filter_map(|line| line.rsplit('/').next()).find(|name| name.ends_with(".service"))
 }
 
 async fn output(program: &str, arguments: &[&str]) -> Result<String, String> {
@@ -91,11 +88,5 @@ mod tests {
     #[test]
     fn a_failed_read_is_repeated_at_once_and_then_ever_more_rarely() {
         assert_eq!([0, 1, 3, 10, 99].map(|failures| reuse(failures).as_secs()), [900, 0, 0, 102, 900]);
-    }
-
-    #[test]
-    fn the_unit_is_the_innermost_control_group() {
-        assert_eq!(unit("2:cpu:/\n0::/system.slice/a.slice/patroni@15.service\n"), Some("patroni@15.service"));
-        assert_eq!(unit("0::/user.slice/user@1000.service/terminal.scope\n"), None);
     }
 }

@@ -3,9 +3,10 @@
 //! It must work until the takeover, also after a reboot, and never afterwards. The agent is not root, so the
 //! installation makes the unit depend on a file that the agent can remove.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+
+use tamada_process::control_group::ControlGroups;
 
 use super::server::Server;
 use super::{AdoptError, program};
@@ -18,8 +19,8 @@ const DROP_IN: &str = "tamada-adoption.conf";
 /// another unit, such as sshd's.
 pub fn unit(server: &Server) -> Option<String> {
     let pid = server.postmaster.pid.to_string();
-    let groups = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
-    let name = groups.lines().filter_map(|line| line.rsplit('/').next()).find(|name| name.ends_with(".service"))?;
+    let groups = ControlGroups::of(&pid).ok()?;
+    let name = groups.service()?;
     let is_plain = name.chars().all(|c| c.is_ascii_alphanumeric() || "@._-".contains(c));
     let main = systemctl(&["show", "--property=MainPID", "--value", "--", name]).ok()?;
     (is_plain && main.trim() == pid).then(|| name.to_owned())

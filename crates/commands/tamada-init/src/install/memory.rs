@@ -6,6 +6,7 @@
 use std::path::Path;
 
 use tamada_os::host;
+use tamada_process::control_group::ControlGroups;
 
 use super::service::{Service, has_systemd, properties};
 use crate::render::{CONFIG_DIR, MEMBER_FILE, MEMORY_BY_INSTALL};
@@ -16,7 +17,10 @@ const KEY: &str = "  default_parameters: {";
 /// in another directory than the packaged unit's may share the machine with others, and gets none.
 pub fn complete(text: &str, config_dir: &str) -> String {
     let read = |path: &Path| crate::files::read_regular(path).ok();
-    let sized = |process, limits: &str| Some(parameters(usable_bytes(host::memory()?, read, process, limits)));
+    let sized = |process: &str, limits: &str| {
+        let groups = ControlGroups::of(process).unwrap_or_default();
+        Some(parameters(usable_bytes(host::memory()?, read, &groups, limits)))
+    };
     let line = match read(&Path::new(config_dir).join(MEMBER_FILE)) {
         _ if text.contains("\n  default_parameters:") => None,
         Some(installed) => installed.lines().find(|line| line.starts_with(KEY)).map(str::to_owned),
@@ -45,13 +49,13 @@ fn unit_limits() -> String {
     [unit, properties(unit, "Slice").trim()].map(|unit| properties(unit, "MemoryMax,MemoryHigh")).concat()
 }
 
-/// The least of the machine's memory, `limits`, and those of the process's control group and its ancestors.
-fn usable_bytes(machine: u64, read: impl Fn(&Path) -> Option<String>, process: &str, limits: &str) -> u64 {
+/// The least of the machine's memory, `limits`, and those of the control groups and their ancestors.
+fn usable_bytes(machine: u64, read: impl Fn(&Path) -> Option<String>, groups: &ControlGroups, limits: &str) -> u64 {
     let mut limits: Vec<String> = limits.lines().map(str::to_owned).collect();
-    for line in read(&Path::new("/proc").join(process).join("cgroup")).unwrap_or_default().lines() {
-        let (root, files, group): (_, &[&str], _) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
-            [_, "", group] => ("/sys/fs/cgroup", &["memory.max", "memory.high"], group),
-            [_, "memory", group] => ("/sys/fs/cgroup/memory", &["memory.limit_in_bytes"], group),
+    for (controllers, group) in groups.hierarchies() {
+        let (root, files): (_, &[&str]) = match controllers {
+            "" => ("/sys/fs/cgroup", &["memory.max", "memory.high"]),
+            "memory" => ("/sys/fs/cgroup/memory", &["memory.limit_in_bytes"]),
             _ => continue,
         };
         for group in Path::new(group.trim_start_matches('/')).ancestors() {
@@ -69,14 +73,13 @@ mod tests {
     fn the_lowest_limit_counts() {
         let usable = |groups: &str, limits: &str| {
             let files = [
-                ("/proc/1/cgroup", groups),
                 ("/sys/fs/cgroup/a/b/memory.max", "max\n"),
                 ("/sys/fs/cgroup/a/memory.max", "4000\n"),
                 ("/sys/fs/cgroup/large/memory.max", "9000\n"),
                 ("/sys/fs/cgroup/memory/memory.limit_in_bytes", "3000\n"),
             ];
             let read = |path: &Path| Some(files.iter().find(|(name, _)| Path::new(name) == path)?.1.to_owned());
-            usable_bytes(8192, read, "1", limits)
+            usable_bytes(8192, read, &ControlGroups(groups.to_owned()), limits)
         };
         let groups = ["", "0::/large", "0::/a/b", "5:cpu:/a\n4:memory:/docker/outside\n0::/"];
         assert_eq!(groups.map(|groups| usable(groups, "")), [8192, 8192, 4000, 3000]);

@@ -13,6 +13,7 @@ use std::process::ExitCode;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, connect, socket_with};
+use tamada_process::control_group::ControlGroups;
 
 pub const COMMAND: &str = "guard-unit";
 pub(super) const SOCKET_VARIABLE: &str = "TAMADA_GUARD_SOCKET";
@@ -46,7 +47,7 @@ pub fn run() -> ExitCode {
 fn adopt_peer() -> io::Result<()> {
     let socket = rustix::stdio::stdin();
     let pid = rustix::net::sockopt::socket_peercred(socket)?.pid.as_raw_nonzero();
-    let files = process_lists(&std::fs::read_to_string("/proc/self/cgroup")?);
+    let files = process_lists(&ControlGroups::of("self")?);
     let files: Vec<_> = files.into_iter().filter(|file| file.exists()).collect();
     if files.is_empty() {
         return Err(io::Error::other("this unit's control group is not under /sys/fs/cgroup"));
@@ -59,13 +60,13 @@ fn adopt_peer() -> io::Result<()> {
     files.iter().try_for_each(|file| std::fs::write(file, pid.to_string()))
 }
 
-/// Where the `cgroup.procs` of the hierarchies by which systemd tracks units can be, given `/proc/self/cgroup`.
-fn process_lists(membership: &str) -> Vec<PathBuf> {
+/// Where the `cgroup.procs` of the hierarchies by which systemd tracks units can be.
+fn process_lists(groups: &ControlGroups) -> Vec<PathBuf> {
     let mut files = Vec::new();
-    for line in membership.lines() {
-        let (mounts, group): (&[&str], _) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
-            ["0", "", group] => (&["", "/unified"], group),
-            [_, "name=systemd", group] => (&["/systemd"], group),
+    for (controllers, group) in groups.hierarchies() {
+        let mounts: &[&str] = match controllers {
+            "" => &["", "/unified"],
+            "name=systemd" => &["/systemd"],
             _ => continue,
         };
         files.extend(mounts.iter().map(|mount| PathBuf::from(format!("/sys/fs/cgroup{mount}{group}/cgroup.procs"))));
@@ -81,7 +82,7 @@ mod tests {
     fn unified_and_legacy_hierarchies_are_found() {
         let expected = ["/systemd/a:b.service", "/a:b.service", "/unified/a:b.service"];
         assert_eq!(
-            process_lists("4:memory:/x\n1:name=systemd:/a:b.service\n0::/a:b.service\n"),
+            process_lists(&ControlGroups("4:memory:/x\n1:name=systemd:/a:b.service\n0::/a:b.service\n".into())),
             expected.map(|group| PathBuf::from(format!("/sys/fs/cgroup{group}/cgroup.procs")))
         );
     }
