@@ -70,7 +70,7 @@ impl Activity {
         };
         for thread in fs::read_dir(format!("/proc/{pid}/task")).ok()?.flatten() {
             let read = |file: &str| read(&format!("{}/{file}", thread.path().display()));
-            activity.add_thread(&read("stat"), &read("schedstat"), &read("io"));
+            activity.add_thread(table::parse_stat(pid, &read("stat")), &read("schedstat"), &read("io"));
         }
         if activity.is("walsender") {
             let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
@@ -79,18 +79,17 @@ impl Activity {
         Some(activity)
     }
 
-    fn add_thread(&mut self, stat: &str, schedstat: &str, io: &str) {
-        let number = |fields: &str, at| fields.split_whitespace().nth(at).and_then(|field| field.parse::<u64>().ok());
-        let number = |fields, at| number(fields, at).unwrap_or_default();
-        let stat = stat.rsplit_once(") ").map_or("", |(_, fields)| fields);
-        if let Some(state @ ('D' | 'T')) = stat.chars().next() {
+    fn add_thread(&mut self, stat: Option<table::Stat>, schedstat: &str, io: &str) {
+        let number = |at| schedstat.split_whitespace().nth(at).and_then(|field| field.parse::<u64>().ok());
+        let number = |at| number(at).unwrap_or_default();
+        if let Some(state @ ('D' | 'T')) = stat.map(|stat| stat.state) {
             self.state = state;
         }
         // Not every kernel has `schedstat`.
-        let ran = (number(stat, 11) + number(stat, 12)) * 1000 / rustix::param::clock_ticks_per_second();
-        let scheduled = Duration::from_nanos(number(schedstat, 0) + number(schedstat, 1));
+        let ran = stat.map_or(0, |stat| stat.cpu_ticks) * 1000 / rustix::param::clock_ticks_per_second();
+        let scheduled = Duration::from_nanos(number(0) + number(1));
         self.runnable += scheduled.max(Duration::from_millis(ran));
-        self.timeslices += number(schedstat, 2);
+        self.timeslices += number(2);
         self.read += counter(io, "rchar: ");
     }
 

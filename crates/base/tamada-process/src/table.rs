@@ -1,6 +1,8 @@
 //! The machine's process table, read from `/proc`.
 
+use std::ffi::{OsStr, OsString};
 use std::fs;
+use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -20,6 +22,8 @@ pub struct Stat {
     pub stopped: bool,
     /// It waits for an event, and not for a disk or a CPU.
     pub sleeps: bool,
+    /// The kernel's letter, such as `D` while it waits for a disk.
+    pub state: char,
     pub cpu_ticks: u64,
     /// The start time in clock ticks since boot. Together with the pid it identifies a process uniquely.
     pub start_ticks: u64,
@@ -27,19 +31,21 @@ pub struct Stat {
 
 pub fn stat(pid: i32) -> Option<Stat> {
     let text = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    parse(pid, &text)
+    parse_stat(pid, &text)
 }
 
 /// The program name is in parentheses and may contain anything, so the fields are counted from the last `)`.
-fn parse(pid: i32, text: &str) -> Option<Stat> {
+///
+/// It must not allocate, because the guard calls it while it fences.
+pub fn parse_stat(pid: i32, text: &str) -> Option<Stat> {
     let mut fields = text.rsplit_once(") ")?.1.split(' ');
-    let state = fields.next()?;
-    let (zombie, stopped) = (matches!(state, "Z" | "X"), matches!(state, "T" | "t"));
+    let state = fields.next()?.parse().ok()?;
+    let (zombie, stopped) = (matches!(state, 'Z' | 'X'), matches!(state, 'T' | 't'));
     let parent = fields.next()?.parse().ok()?;
     let group = fields.next()?.parse().ok()?;
     let cpu_ticks = fields.nth(8)?.parse::<u64>().ok()? + fields.next()?.parse::<u64>().ok()?;
     let start_ticks = fields.nth(6)?.parse().ok()?;
-    Some(Stat { pid, parent, group, zombie, stopped, sleeps: state == "S", cpu_ticks, start_ticks })
+    Some(Stat { pid, parent, group, zombie, stopped, sleeps: state == 'S', state, cpu_ticks, start_ticks })
 }
 
 pub fn all() -> Vec<Stat> {
@@ -92,7 +98,7 @@ pub fn shows_address(purpose: &str) -> bool {
 
 /// Changes whenever the process or thread has run. The kernel answers from memory.
 pub fn context_switches(pid: i32) -> Option<u64> {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    let status = status(pid)?;
     let counts = status.lines().filter_map(|line| line.split_once("voluntary_ctxt_switches:"));
     counts.map(|(_, count)| count.trim().parse::<u64>().ok()).sum()
 }
@@ -102,10 +108,32 @@ pub fn context_switches(pid: i32) -> Option<u64> {
 /// A process that gets the CPU only after both SIGSTOP and SIGTERM have arrived takes SIGTERM first, and is suspended on
 /// entry to its handler. The signal is then no longer pending, but blocked.
 pub fn has_pending(pid: i32, signals: &[Signal]) -> Option<bool> {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    has_signal(pid, ["ShdPnd:", "SigBlk:"], signals)
+}
+
+/// Whether SIGKILL is pending. Such a process runs no more code of its own, however long its system call takes.
+pub fn is_killed(pid: i32) -> bool {
+    has_signal(pid, ["SigPnd:", "ShdPnd:"], &[Signal::KILL]) == Some(true)
+}
+
+/// Whether either of the two masks has one of the signals.
+fn has_signal(pid: i32, [first, second]: [&str; 2], signals: &[Signal]) -> Option<bool> {
+    let status = status(pid)?;
     let field = |name| u128::from_str_radix(status.lines().find_map(|line| line.strip_prefix(name))?.trim(), 16).ok();
-    let mask = field("ShdPnd:")? | field("SigBlk:")?;
+    let mask = field(first)? | field(second)?;
     Some(signals.iter().any(|signal| mask & (1 << (signal.as_raw() - 1)) != 0))
+}
+
+fn status(pid: i32) -> Option<String> {
+    fs::read_to_string(format!("/proc/{pid}/status")).ok()
+}
+
+/// A variable of the environment with which the process was started.
+pub fn variable(pid: i32, name: &str) -> Option<OsString> {
+    let environment = fs::read(format!("/proc/{pid}/environ")).ok()?;
+    let mut entries = environment.split(|byte| *byte == 0);
+    let value = entries.find_map(|entry| entry.strip_prefix(name.as_bytes())?.strip_prefix(b"="))?;
+    Some(OsStr::from_bytes(value).to_owned())
 }
 
 pub fn executable(pid: i32) -> Option<PathBuf> {
@@ -148,7 +176,7 @@ mod tests {
     #[test]
     fn name_with_parentheses_is_parsed() {
         let line = "42 (a) b (c) S 7 42 42 0 -1 4194560 1 2 3 4 5 6 7 8 20 0 1 0 987654 100 200";
-        let stat = parse(42, line).unwrap();
+        let stat = parse_stat(42, line).unwrap();
         assert_eq!((stat.parent, stat.group, stat.zombie, stat.start_ticks), (7, 42, false, 987_654));
         assert_eq!((stat.sleeps, stat.cpu_ticks), (true, 5 + 6));
     }
@@ -169,6 +197,7 @@ mod tests {
         let stat = stat(me).unwrap();
         assert_eq!(stat.pid, me);
         assert!(created_at(&stat).unwrap() > 1_600_000_000);
-        assert!(!title(me).is_empty());
+        assert!(!title(me).is_empty() && !is_killed(me));
+        assert_eq!((variable(me, "PATH"), variable(me, "PAT")), (std::env::var_os("PATH"), None));
     }
 }

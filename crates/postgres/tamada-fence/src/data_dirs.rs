@@ -1,10 +1,11 @@
 //! Finding data directories without a valid configuration: in the text of a broken file, and in the process table.
 
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::Read;
-use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
+
+use tamada_process::table::{self, working_directory};
 
 use crate::guard::command_lines;
 use crate::real_path::resolve;
@@ -47,14 +48,7 @@ pub fn patroni_of(data_dir: &Path) -> Option<i32> {
 
 /// `PATRONI_POSTGRESQL_DATA_DIR` of another process, which overrides its files.
 fn data_dir_variable(pid: i32) -> Option<PathBuf> {
-    let environment = fs::read(format!("/proc/{pid}/environ")).ok()?;
-    let mut variables = environment.split(|byte| *byte == 0);
-    let value = variables.find_map(|variable| variable.strip_prefix(b"PATRONI_POSTGRESQL_DATA_DIR="))?;
-    (!value.is_empty()).then(|| PathBuf::from(OsStr::from_bytes(value)))
-}
-
-fn working_directory(pid: i32) -> Option<PathBuf> {
-    fs::read_link(format!("/proc/{pid}/cwd")).ok()
+    table::variable(pid, "PATRONI_POSTGRESQL_DATA_DIR").filter(|value| !value.is_empty()).map(PathBuf::from)
 }
 
 /// `config` is a file, or a directory of YAML files.

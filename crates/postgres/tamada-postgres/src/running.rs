@@ -11,7 +11,7 @@ use tamada_process::{child, table};
 use crate::process::pid_file::{self, PidFile};
 use crate::process::postmaster::{Postmaster, is_postmaster};
 use crate::process::sessions;
-use crate::stall::{self, Killed};
+use crate::stall::Killed;
 use crate::tools::Tool;
 use crate::{PgError, Postgres};
 
@@ -55,12 +55,12 @@ impl Postgres {
 
     /// Whether this postmaster and all its children have been killed, by whatever process, and only wait for a disk.
     fn is_fenced(&self, pid: i32) -> bool {
-        if !stall::is_killed(pid) {
+        if !table::is_killed(pid) {
             return false;
         }
         let mut family = table::descendants(pid);
         family.retain(|child| table::stat(*child).is_some_and(|stat| !stat.zombie));
-        let is_fenced = family.iter().all(|child| stall::is_killed(*child));
+        let is_fenced = family.iter().all(|child| table::is_killed(*child));
         if is_fenced {
             self.0.stall.record_killed(Killed::of(family.into_iter().chain([pid])));
         }

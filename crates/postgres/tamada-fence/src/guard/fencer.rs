@@ -280,7 +280,7 @@ mod tests {
 
     fn process(child: &Child) -> Process {
         let pid = child.id().cast_signed();
-        Process { pid, started: stat(pid).expect("the child has not been reaped").started }
+        Process { pid, started: stat(pid).expect("the child has not been reaped").start_ticks }
     }
 
     fn sleeper(program: &std::path::Path, directory: &std::path::Path) -> Child {

@@ -5,6 +5,8 @@ use std::fs;
 use std::io::{Read, Write};
 use std::os::unix::ffi::OsStrExt;
 
+use tamada_process::table::{self, Stat};
+
 /// A pid can be reused; the pair of pid and start time is unique.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Process {
@@ -13,26 +15,18 @@ pub struct Process {
     pub started: u64,
 }
 
-/// Fields of `/proc/PID/stat`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Stat {
-    pub parent: i32,
-    pub started: u64,
-    pub zombie: bool,
-}
-
 impl Process {
     pub fn current() -> Self {
         let pid = std::process::id().cast_signed();
-        Self { pid, started: stat(pid).map_or(0, |stat| stat.started) }
+        Self { pid, started: stat(pid).map_or(0, |stat| stat.start_ticks) }
     }
 
     pub fn of(pid: i32) -> Option<Self> {
-        stat(pid).map(|stat| Self { pid, started: stat.started })
+        stat(pid).map(|stat| Self { pid, started: stat.start_ticks })
     }
 
     pub fn is_running(self) -> bool {
-        stat(self.pid).is_some_and(|stat| stat.started == self.started && !stat.zombie)
+        stat(self.pid).is_some_and(|stat| stat.start_ticks == self.started && !stat.zombie)
     }
 }
 
@@ -67,28 +61,19 @@ impl ProcPath {
     }
 }
 
+/// [`table::stat`] without allocating.
 pub fn stat(pid: i32) -> Option<Stat> {
     let flags = rustix::fs::OFlags::RDONLY | rustix::fs::OFlags::CLOEXEC;
     let path = ProcPath::new(pid, "stat");
     let mut file = std::fs::File::from(rustix::fs::open(path.as_c_str(), flags, rustix::fs::Mode::empty()).ok()?);
     let mut text = [0; 512];
     let length = file.read(&mut text).ok()?;
-    parse(std::str::from_utf8(&text[..length]).ok()?)
-}
-
-/// The command name is in parentheses and may contain any character, so fields are counted from the last `)`.
-fn parse(text: &str) -> Option<Stat> {
-    let mut fields = text.rsplit_once(") ")?.1.split(' ');
-    let zombie = matches!(fields.next()?, "Z" | "X");
-    let parent = fields.next()?.parse().ok()?;
-    let started = fields.nth(17)?.parse().ok()?;
-    Some(Stat { parent, started, zombie })
+    table::parse_stat(pid, std::str::from_utf8(&text[..length]).ok()?)
 }
 
 /// The kernel's boot ID, folded into a number. Zero if it cannot be read.
 pub fn boot_id() -> u64 {
-    let text = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
-    text.trim()
+    table::boot_id()
         .rsplit('-')
         .flat_map(|part| u64::from_str_radix(part, 16))
         .fold(0, |all, part| all.rotate_left(16) ^ part)
@@ -105,11 +90,5 @@ mod tests {
         assert!(!Process { started: current.started + 1, ..current }.is_running());
         assert_eq!(stat(current.pid).map(|stat| stat.parent), Some(std::os::unix::process::parent_id().cast_signed()));
         assert!(boot_id() != 0 && boot_id() == boot_id());
-    }
-
-    #[test]
-    fn a_name_with_parentheses_is_parsed() {
-        let line = "42 (a) b (c) S 7 42 42 0 -1 4194560 1 2 3 4 5 6 7 8 20 0 1 0 987654 100 200";
-        assert_eq!(parse(line), Some(Stat { parent: 7, started: 987_654, zombie: false }));
     }
 }

@@ -1,6 +1,5 @@
 //! What the startup process of a server does, seen from outside, for the time in which it cannot be queried.
 
-use std::fs;
 use std::time::Duration;
 
 use tamada_process::table;
@@ -29,8 +28,7 @@ pub(crate) enum Activity {
 pub(crate) fn of(postmaster: i32) -> Option<StartupProcess> {
     table::children(postmaster).into_iter().find_map(|pid| {
         let segment = segment_in(&table::title(pid))?.to_owned();
-        let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-        let activity = match stat.rsplit_once(") ")?.1.starts_with('S') {
+        let activity = match table::stat(pid)?.sleeps {
             false => Activity::Replaying,
             true if table::children(pid).is_empty() => Activity::OutOfWal,
             true => Activity::Restoring,

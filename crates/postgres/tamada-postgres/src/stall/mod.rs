@@ -32,7 +32,7 @@ use crate::Postgres;
 use crate::address::Protocol;
 pub(crate) use crashes::Crashes;
 pub(crate) use login::Logins;
-pub(crate) use processes::{Killed, is_killed};
+pub(crate) use processes::Killed;
 use wait::{Wait, Witness};
 
 /// The least time between two rounds of checks. With a `loop_wait` of 1 s, every second HA cycle starts one.

@@ -3,7 +3,7 @@
 use std::{fs, io};
 
 use rustix::net::{Shutdown, shutdown};
-use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, Signal, pidfd_getfd, pidfd_open};
+use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
 use tamada_model::{Awaited, Mono, Overdue};
 use tamada_os::clock::mono;
 use tamada_process::table;
@@ -64,14 +64,6 @@ fn find(postmaster: i32, wanted: &[&'static str]) -> Vec<(&'static str, i32)> {
         Some((*wanted.iter().find(|name| table::is_auxiliary(&title, name))?, pid))
     });
     found.take(wanted.len()).collect()
-}
-
-/// Whether SIGKILL is pending. Such a process runs no more code of its own, however long its system call takes.
-pub(crate) fn is_killed(pid: i32) -> bool {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-    let masks = status.lines().filter_map(|line| line.strip_prefix("SigPnd:").or(line.strip_prefix("ShdPnd:")));
-    let kill = 1 << (Signal::KILL.as_raw() - 1);
-    masks.filter_map(|mask| u64::from_str_radix(mask.trim(), 16).ok()).any(|mask| mask & kill != 0)
 }
 
 /// The processes that were sent SIGKILL and had not exited at the last probe, with the time of the signal.

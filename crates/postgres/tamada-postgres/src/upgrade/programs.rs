@@ -3,7 +3,7 @@
 //! `pg_ctl` detaches a server from its process group, so that it survives both `pg_upgrade` and the agent. All these
 //! processes inherit a variable that names the working directory, by which a later agent recognizes them.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::Write as _;
 use std::path::Path;
 use std::time::Duration;
@@ -192,14 +192,12 @@ struct Processes {
 impl Processes {
     fn find(marker: &Marker) -> Self {
         let (work_dir, mut found) = (marker.work_dir(), Self::default());
-        let variable = format!("{VARIABLE}={}", work_dir.display());
         for pid in table::all().into_iter().filter(|stat| !stat.zombie).map(|stat| stat.pid) {
             let directory = table::working_directory(pid).unwrap_or_default();
             if directory != marker.data_dir && !directory.starts_with(&work_dir) {
                 continue;
             }
-            let environment = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
-            let is_own = environment.split(|byte| *byte == 0).any(|entry| entry == variable.as_bytes());
+            let is_own = table::variable(pid, VARIABLE).is_some_and(|value| value == work_dir.as_os_str());
             if is_own && !table::title(pid).starts_with("postgres: ") {
                 if directory == work_dir { found.programs.push(pid) } else { found.servers.push(pid) }
             }
