@@ -4,6 +4,9 @@
 //! extra quote would show up as a changed line. The layout is therefore PyYAML's: block style, sorted keys, lists not
 //! indented under their key, quotes only where a plain scalar would have another type, and long scalars folded at
 //! spaces beyond the width.
+//!
+//! libyaml's emitter cannot replace this one. It folds double-quoted scalars at other places, and has other rules for
+//! the keys that are written after `?`.
 
 use serde_json::{Map, Value};
 use tamada_model::document::number_text;
