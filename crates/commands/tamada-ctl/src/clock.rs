@@ -7,23 +7,23 @@ use crate::failure::Failure;
 
 /// `2026-11-23 09:00:00`, as `list -t` prints it.
 pub fn timestamp() -> String {
-    ZonedTime::local(now()).format("%Y-%m-%d %H:%M:%S")
+    time::local(now()).format("%Y-%m-%d %H:%M:%S")
 }
 
 /// `2026-11-23 09:00:00.12345`, with five digits as in patronictl.
 pub fn precise_timestamp() -> String {
-    ZonedTime::local(now()).format("%Y-%m-%d %H:%M:%S%.5f")
+    time::local(now()).format("%Y-%m-%d %H:%M:%S%.5f")
 }
 
 /// `2026-11-23 09:00:00,123`, for log lines.
 pub fn log_timestamp() -> String {
-    ZonedTime::local(now()).format("%Y-%m-%d %H:%M:%S,%3f")
+    time::local(now()).format("%Y-%m-%d %H:%M:%S,%3f")
 }
 
 /// One hour from now as `2026-11-23T10:00`, the example in prompts for a time.
 pub fn in_an_hour() -> String {
     let later = Wall::from_micros(now().micros() + 3_600_000_000);
-    ZonedTime::local(later).format("%Y-%m-%dT%H:%M")
+    time::local(later).format("%Y-%m-%dT%H:%M")
 }
 
 pub fn now() -> Wall {
@@ -45,7 +45,7 @@ impl When {
         }
         let moment = match time::parse(text) {
             Parsed::Zoned(moment) => Some(moment),
-            Parsed::Unzoned(local) => local.in_local_zone(),
+            Parsed::Unzoned(local) => local.in_zone(&time::local_zone()),
             Parsed::Invalid => None,
         };
         moment.map(When::At).ok_or_else(|| {

@@ -43,6 +43,7 @@ pub mod slots;
 pub mod stall;
 pub mod synchronous;
 pub mod time;
+pub mod timestamp;
 pub mod units;
 pub mod upgrade;
 pub mod version;

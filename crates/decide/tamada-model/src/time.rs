@@ -70,29 +70,6 @@ impl Wall {
     pub fn seconds_from(self, now: Wall) -> f64 {
         self.0.saturating_sub(now.0) as f64 / 1e6
     }
-
-    /// `2026-11-23 09:00:00.123456+00`, which PostgreSQL accepts; whole seconds have no fraction.
-    ///
-    /// The date is computed here because the core must not depend on a library that can read a clock.
-    pub fn utc(self) -> String {
-        const DAYS_IN_400_YEARS: i64 = 146_097;
-        let (days, second) = (self.seconds().div_euclid(86_400), self.seconds().rem_euclid(86_400));
-        let (mut year, mut day) = (1970 + 400 * days.div_euclid(DAYS_IN_400_YEARS), days.rem_euclid(DAYS_IN_400_YEARS));
-        let leap_day = |year: i64| i64::from(year % 4 == 0 && (year % 100 != 0 || year % 400 == 0));
-        while day >= 365 + leap_day(year) {
-            day -= 365 + leap_day(year);
-            year += 1;
-        }
-        let (lengths, mut month) = ([31, 28 + leap_day(year), 31, 30, 31, 30, 31, 31, 30, 31, 30, 31], 0);
-        while day >= lengths[month] {
-            day -= lengths[month];
-            month += 1;
-        }
-        let micros = self.0.rem_euclid(1_000_000);
-        let fraction = if micros == 0 { String::new() } else { format!(".{micros:06}") };
-        let (hour, minute, second) = (second / 3600, second / 60 % 60, second % 60);
-        format!("{year:04}-{:02}-{:02} {hour:02}:{minute:02}:{second:02}{fraction}+00", month + 1, day + 1)
-    }
 }
 
 /// Both clocks, read at one moment.

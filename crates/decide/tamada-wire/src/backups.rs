@@ -309,12 +309,4 @@ mod tests {
         assert!(lsn_target("3000060").is_err());
         assert!(["", "a\nb", &"x".repeat(64)].into_iter().all(|name| name_target(name).is_err()));
     }
-
-    #[test]
-    fn utc_text_of_the_model_agrees_with_jiff() {
-        for day in -800..60_000 {
-            let at = Wall::from_micros(day * 86_400_000_000 + day * day * 7 % 86_400_000_000);
-            assert_eq!(time::instant(&at.utc()), Some(at), "{}", at.utc());
-        }
-    }
 }

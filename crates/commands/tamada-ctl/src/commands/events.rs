@@ -12,7 +12,7 @@ use tamada_config::yaml;
 use tamada_model::MemberName;
 use tamada_wire::events::{Event, EventList, TestResult, one_line, word};
 use tamada_wire::json;
-use tamada_wire::time::ZonedTime;
+use tamada_wire::time;
 use tokio::task::JoinSet;
 
 use crate::cli::{Args, CLUSTER, URL};
@@ -50,7 +50,7 @@ pub async fn list(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         format @ (Format::Pretty | Format::Topology | Format::Tsv) => {
             let zone = if format.is_table() && ctx.console.is_terminal() { "" } else { "%:z" };
             let rows = list.all().iter().map(|event| {
-                let at = ZonedTime::local(event.at).format(&format!("%Y-%m-%d %H:%M:%S{zone}"));
+                let at = time::local(event.at).format(&format!("%Y-%m-%d %H:%M:%S{zone}"));
                 let open = if is_open(event) { "*" } else { "" };
                 vec![at.into(), event.kind.to_string().into(), open.into(), event.text.as_str().into()]
             });

@@ -12,7 +12,7 @@ use tamada_diagnose::why::{Problem, Survey, infer};
 use tamada_model::{MemberName, Wall, rough_duration};
 use tamada_wire::json;
 use tamada_wire::rest::MemberWhy;
-use tamada_wire::time::ZonedTime;
+use tamada_wire::time;
 
 use crate::cli::{ALL, Args, CLUSTER, MEMBERS, URL};
 use crate::context::Context;
@@ -167,7 +167,7 @@ fn details(member: &MemberWhy, with_status: bool) -> Vec<Row> {
 }
 
 fn local_time(at: Wall) -> String {
-    ZonedTime::local(at).format("%Y-%m-%d %H:%M:%S")
+    time::local(at).format("%Y-%m-%d %H:%M:%S")
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Replaces what differs between runs with placeholders: times, ports, directories, the version.
 
 use tamada_model::Wall;
-use tamada_wire::time::ZonedTime;
+use tamada_wire::time;
 
 pub struct Masks {
     pub port: u16,
@@ -40,7 +40,7 @@ impl Masks {
 /// Times without a zone are local. The cases use 10:10 on a day in January 2030.
 fn local_zone() -> String {
     let january = Wall::from_micros(1_893_492_600_000_000);
-    ZonedTime::local(january).iso().split_off("2030-01-01T10:10:00".len())
+    time::local(january).iso().split_off("2030-01-01T10:10:00".len())
 }
 
 fn templates(text: &str) -> String {
