@@ -12,7 +12,13 @@ mod tests;
 
 use std::fmt;
 
-use crate::{Lsn, SystemId, Timeline, Wall};
+use serde::de::Error;
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::Value;
+
+use crate::formats::or_absent;
+use crate::formats::spellings::{lsn_text, utc_text};
+use crate::{Lsn, SystemId, Timeline, Wall, timestamp};
 
 pub use check::{Cure, Foreign, RepositoryCheck};
 pub use coverage::{Coverage, Uncovered};
@@ -23,12 +29,40 @@ pub use repository::{ManagedRepository, RepositoryUrl, RepositoryUrlError, S3Buc
 pub use restorability::{BackupFiles, Restorability};
 
 /// Where a point-in-time recovery stops.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub enum RecoveryTarget {
+    #[serde(rename = "target_time")]
     Time(Wall),
+    #[serde(rename = "target_lsn", with = "lsn_text")]
     Lsn(Lsn),
     /// A restore point, created with `pg_create_restore_point`.
+    #[serde(rename = "target_name")]
     Name(String),
+}
+
+impl RecoveryTarget {
+    /// PostgreSQL's limit for the name of a restore point.
+    pub const MAX_NAME_BYTES: usize = 63;
+
+    /// `None` if the name is empty or too long, or has a control character.
+    pub fn named(name: &str) -> Option<Self> {
+        let is_valid = (1..=Self::MAX_NAME_BYTES).contains(&name.len()) && !name.contains(char::is_control);
+        is_valid.then(|| Self::Name(name.to_owned()))
+    }
+}
+
+/// A derived reader would take the first of several targets.
+impl<'de> Deserialize<'de> for RecoveryTarget {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        let plan = Value::deserialize(from)?;
+        let target = match ["target_time", "target_lsn", "target_name"].map(|key| plan[key].as_str()) {
+            [Some(time), None, None] => timestamp::instant(time).map(Self::Time),
+            [None, Some(lsn), None] => Lsn::parse(lsn).map(Self::Lsn),
+            [None, None, Some(name)] => Self::named(name),
+            _ => None,
+        };
+        target.ok_or_else(|| Error::custom("not exactly one valid recovery target"))
+    }
 }
 
 impl fmt::Display for RecoveryTarget {
@@ -50,20 +84,23 @@ pub struct RestoreRequest {
 }
 
 /// Everything that a restore needs, so that a repeated restore has the same result.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RestorePlan {
+    #[serde(flatten)]
     pub target: RecoveryTarget,
     /// The label of the backup.
+    #[serde(rename = "set")]
     pub backup: String,
     /// The `recovery_target_timeline`.
     pub timeline: Timeline,
 }
 
 /// How far a recovery has come.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RecoveryPoint {
     pub lsn: Lsn,
     /// `None` if the running server has replayed no commit; it starts from the last restartpoint.
+    #[serde(default, serialize_with = "utc_text", deserialize_with = "or_absent")]
     pub last_commit: Option<Wall>,
 }
 
@@ -126,26 +163,32 @@ impl fmt::Display for CatalogError {
 
 impl std::error::Error for CatalogError {}
 
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Backup {
     pub label: String,
     /// `full`, `diff` or `incr`.
+    #[serde(rename = "type")]
     pub kind: String,
     pub start: Wall,
     /// pgBackRest rounds it down to whole seconds.
     pub stop: Wall,
+    #[serde(with = "lsn_text")]
     pub start_lsn: Lsn,
+    #[serde(with = "lsn_text")]
     pub stop_lsn: Lsn,
     pub timeline: Timeline,
     /// The size of the restored database, in bytes.
     pub size: u64,
     /// pgBackRest has found pages with a wrong checksum in the files that it copied.
+    #[serde(rename = "damaged", default, deserialize_with = "or_absent")]
     pub is_damaged: bool,
+    /// In a listing it comes with a verdict, which needs the whole catalog.
+    #[serde(skip)]
     pub files: BackupFiles,
 }
 
 /// A backup of a system ID that a major upgrade or its rollback has replaced.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct FormerBackup {
     pub label: String,
     pub stop: Wall,
@@ -159,14 +202,17 @@ impl FormerBackup {
 }
 
 /// The beginning of a timeline, from its history file.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Branch {
     pub timeline: Timeline,
     pub parent: Timeline,
+    #[serde(rename = "lsn", with = "lsn_text")]
     pub at: Lsn,
     /// Whether recovery stopped at a target, which abandons the rest of the parent. A failover continues the parent.
+    #[serde(rename = "restore")]
     pub is_restore: bool,
     /// When the history file was archived. `None` if only a descendant's file mentions this timeline.
+    #[serde(default, deserialize_with = "or_absent")]
     pub archived_at: Option<Wall>,
 }
 

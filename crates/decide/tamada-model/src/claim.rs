@@ -3,19 +3,27 @@
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
+use crate::formats::or_absent;
+use crate::formats::spellings::{hex, millis};
 use crate::{Cluster, MemberName, Operation, Wall};
 
 /// The `claim` key. It is changed only by compare-and-swap, and never deleted, so its version also shows a claim that
 /// was taken and released since a read.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Claims {
+    #[serde(deserialize_with = "or_absent", skip_serializing_if = "Option::is_none")]
     pub held: Option<CommandClaim>,
     /// A recovery and an upgrade hold the claim only until their own key is written, which does not say who began them.
+    #[serde(deserialize_with = "or_absent", skip_serializing_if = "Option::is_none")]
     pub pitr: Option<Initiator>,
+    #[serde(deserialize_with = "or_absent", skip_serializing_if = "Option::is_none")]
     pub upgrade: Option<Initiator>,
 }
 
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct CommandClaim {
     /// Random, for one run of a command.
     pub id: String,
@@ -26,20 +34,24 @@ pub struct CommandClaim {
     /// By the holder's clock. No claim lapses because of it.
     pub renewed_at: Wall,
     /// The claim lapses when a reader has seen no renewal for this time.
+    #[serde(rename = "ttl_ms", with = "millis")]
     pub ttl: Duration,
+    #[serde(default, deserialize_with = "or_absent", skip_serializing_if = "Option::is_none")]
     pub leaving: Option<LeavingNode>,
 }
 
 /// The database host that a removal takes out of the embedded store. That step cannot be undone.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct LeavingNode {
     pub member: MemberName,
+    #[serde(rename = "node")]
     pub address: String,
+    #[serde(rename = "node_id", with = "hex")]
     pub id: u64,
 }
 
 /// Who began the recovery or the upgrade with this `id`.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Initiator {
     pub id: u64,
     pub by: String,

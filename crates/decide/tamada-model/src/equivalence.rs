@@ -2,16 +2,23 @@
 
 use std::collections::BTreeSet;
 
+use serde::{Deserialize, Serialize};
+
+use crate::formats::valid_items;
 use crate::{Cluster, Code, MemberName};
 
 /// The result of a member's last check, as it appears in its key.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Equivalence {
     /// Each follows the member's name, and names no database.
+    #[serde(deserialize_with = "valid_items", skip_serializing_if = "Vec::is_empty")]
     pub differences: Vec<String>,
     /// The running server's `shared_preload_libraries`, which the other members cannot find in their data.
+    #[serde(deserialize_with = "valid_items", skip_serializing_if = "BTreeSet::is_empty")]
     pub preloads: BTreeSet<String>,
     /// Likewise the output plugins of its logical slots.
+    #[serde(deserialize_with = "valid_items", skip_serializing_if = "BTreeSet::is_empty")]
     pub plugins: BTreeSet<String>,
 }
 

@@ -3,6 +3,9 @@
 use std::fmt;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
+use crate::formats::spellings::utc_text;
 use crate::{Cluster, MemberName, Wall, rough_duration};
 
 /// One agent process.
@@ -33,7 +36,7 @@ impl fmt::Display for AgentId {
 }
 
 /// An agent that was refused its name, because another agent has it. It records that in the `duplicates` key.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Duplicate {
     pub name: MemberName,
     pub agent: AgentId,
@@ -41,6 +44,7 @@ pub struct Duplicate {
     pub api_url: String,
     /// The `api_url` of the agent that has the name.
     pub owner_api_url: String,
+    #[serde(serialize_with = "utc_text")]
     pub seen_at: Wall,
 }
 

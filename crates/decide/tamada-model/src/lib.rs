@@ -1,5 +1,7 @@
 //! The data types that all crates share: names, WAL positions, the DCS keys, facts about PostgreSQL and validated
-//! settings. This crate has no I/O, no clock and no wire formats (those are in `tamada-wire`).
+//! settings. This crate has no I/O and no clock.
+//!
+//! A type that derives `Serialize` is one of Tamada's own stored [`formats`]. Patroni's are in `tamada-wire`.
 
 pub mod address;
 pub mod backup;
@@ -18,6 +20,7 @@ pub mod equivalence;
 pub mod event_kind;
 pub mod failsafe;
 pub mod fast_failover;
+pub mod formats;
 pub mod identity;
 pub mod job;
 pub mod libpq;

@@ -1,9 +1,11 @@
 //! A history of WAL across timelines, and the comparison of two. See `docs/design/timelines.md`.
 
+use serde::{Deserialize, Serialize};
+
 use crate::{Lsn, SegmentSize, Timeline, TimelineFingerprint, WalBytes};
 
 /// A position on a timeline.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct WalPoint {
     pub timeline: Timeline,
     pub lsn: Lsn,

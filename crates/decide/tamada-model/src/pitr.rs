@@ -1,26 +1,33 @@
 //! A point-in-time recovery of the whole cluster: the `pitr` key, and the requests and jobs that belong to it.
 //! `docs/design/point-in-time-recovery.md` describes the protocol.
 
+use serde::{Deserialize, Serialize};
+
+use crate::formats::{or_absent, struct_or_absent, valid_items};
 use crate::{MemberName, RecoveryPoint, RestorePlan, SystemId, Timeline, Upstream};
 
 /// The `pitr` key: the cluster's latest recovery. It is changed only by compare-and-swap, and never deleted.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Pitr {
     /// Counts the cluster's recoveries from 1.
     pub id: u64,
     /// The member that is restored and becomes the primary.
     pub member: MemberName,
-    pub plan: RestorePlan,
     pub phase: PitrPhase,
+    pub plan: RestorePlan,
     /// The highest timeline ID in the archive or the cluster when the recovery was requested.
     pub last_timeline: Timeline,
     /// The members whose data has been overwritten since the cluster last had a primary.
+    #[serde(default, deserialize_with = "valid_items")]
     pub overwritten: Vec<MemberName>,
     /// Where replay has paused.
+    #[serde(default, deserialize_with = "struct_or_absent", skip_serializing_if = "Option::is_none")]
     pub reached: Option<RecoveryPoint>,
     /// Why the recovery failed, or why an agent aborted it.
+    #[serde(default, deserialize_with = "or_absent", skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
     /// The last recovery that was completed: this one, or an earlier one.
+    #[serde(default, deserialize_with = "struct_or_absent", skip_serializing_if = "Option::is_none")]
     pub completed: Option<CompletedPitr>,
 }
 
@@ -32,7 +39,7 @@ impl Pitr {
 }
 
 /// What a member needs to know when it returns with data from before a recovery.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct CompletedPitr {
     pub plan: RestorePlan,
     pub system_id: SystemId,

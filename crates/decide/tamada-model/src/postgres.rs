@@ -2,6 +2,9 @@
 
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
+
+use crate::formats::or_absent;
 use crate::{
     CopiedSlots, Lineage, Lsn, MemberName, Mono, PendingRestart, PgMajor, PgVersion, ReportedWal, Role, State,
     Synchronous, SystemId, Timeline, TimelineFingerprint, WalPoint, Wall,
@@ -83,13 +86,14 @@ impl fmt::Display for PotentialLoss {
 }
 
 /// Local WAL that the new leader never received, and that a rewind discarded.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Discarded {
     pub timeline: Timeline,
     /// Where the cluster left that timeline.
     pub from: Lsn,
     pub to: Lsn,
     /// The number of commits in it; `None` if they were not counted.
+    #[serde(default, deserialize_with = "or_absent", skip_serializing_if = "Option::is_none")]
     pub transactions: Option<u64>,
 }
 

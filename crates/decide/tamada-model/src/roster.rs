@@ -2,10 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde::{Deserialize, Serialize};
+
+use crate::formats::or_absent;
+use crate::formats::spellings::{hex, utc_text};
 use crate::{Cluster, MemberName, Site, Wall};
 
 /// The `roster` key. A name is in at most one of the two maps.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
 pub struct Roster {
     /// Counts the writes, so that a key from a backup is recognized.
     pub generation: u64,
@@ -13,28 +17,38 @@ pub struct Roster {
     pub removed: BTreeMap<MemberName, Removal>,
 }
 
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct RosterEntry {
     /// The host of its last `conn_url`: an IP address or a DNS name, as the member published it.
+    #[serde(deserialize_with = "or_absent", skip_serializing_if = "Option::is_none")]
     pub host: Option<String>,
-    /// The port of that `conn_url`. The releases up to 0.3.0 do not keep it.
-    pub port: Option<u16>,
+    #[serde(deserialize_with = "or_absent", skip_serializing_if = "Option::is_none")]
     pub api_url: Option<String>,
+    #[serde(deserialize_with = "or_absent", skip_serializing_if = "Option::is_none")]
     pub site: Option<Site>,
     /// Later than any earlier removal of the name.
+    #[serde(serialize_with = "utc_text", deserialize_with = "or_absent")]
     pub joined_at: Wall,
     /// Since when it has no member key.
+    #[serde(serialize_with = "utc_text", deserialize_with = "or_absent", skip_serializing_if = "Option::is_none")]
     pub lost_since: Option<Wall>,
+    /// The port of its last `conn_url`. The releases up to 0.3.0 do not keep it.
+    #[serde(deserialize_with = "or_absent", skip_serializing_if = "Option::is_none")]
+    pub port: Option<u16>,
 }
 
 /// The record of `tamadactl member remove`.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Removal {
     /// Later than the member's [`RosterEntry::joined_at`].
+    #[serde(serialize_with = "utc_text")]
     pub at: Wall,
     /// The address of its node in the embedded store.
+    #[serde(default, deserialize_with = "or_absent", skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
     /// That node's ID. A node with an empty disk has another.
+    #[serde(default, with = "hex::optional", skip_serializing_if = "Option::is_none")]
     pub node_id: Option<u64>,
 }
 

@@ -2,37 +2,62 @@
 //! `docs/design/major-upgrade.md` describes the protocol.
 
 use std::collections::BTreeMap;
+use std::ops::Not;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
+use crate::formats::spellings::{millis, utc_text};
+use crate::formats::{or_absent, valid_entries, valid_items};
 use crate::{Lsn, MemberName, PgMajor, SystemId, Wall};
 
 /// The `upgrade` key: the cluster's latest upgrade or check. It is changed only by compare-and-swap, and never deleted.
 /// The members write their reports into it, so a change of phase is conditional on the reports that led to it.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Upgrade {
+    #[serde(flatten)]
     pub plan: UpgradePlan,
     pub phase: UpgradePhase,
     /// When the phase began, by the clock of the member that wrote it. For display only.
+    #[serde(default, serialize_with = "utc_text", deserialize_with = "or_absent")]
     pub since: Wall,
     /// When `stopping` and `finishing` began. See [`Self::pause`].
+    #[serde(
+        default,
+        serialize_with = "utc_text",
+        deserialize_with = "or_absent",
+        skip_serializing_if = "Option::is_none"
+    )]
     pub paused_at: Option<Wall>,
+    #[serde(
+        default,
+        serialize_with = "utc_text",
+        deserialize_with = "or_absent",
+        skip_serializing_if = "Option::is_none"
+    )]
     pub resumed_at: Option<Wall>,
     /// The member that runs `pg_upgrade`: the leader at the time of the request. A rollback records the last primary.
     pub leader: MemberName,
     /// The members that take part, including the leader: those that had a member key at the time of the request.
     pub members: BTreeMap<MemberName, UpgradeReport>,
     /// The standby that stays stopped with its old data, as the way back. See [`Self::held_reserve`].
+    #[serde(default, deserialize_with = "or_absent", skip_serializing_if = "Option::is_none")]
     pub reserve: Option<MemberName>,
     pub old_system_id: SystemId,
     /// Known from `linking` on.
+    #[serde(default, deserialize_with = "or_absent", skip_serializing_if = "Option::is_none")]
     pub new_system_id: Option<SystemId>,
     /// The old primary's shutdown checkpoint. Known from `upgrading` on.
+    #[serde(default, deserialize_with = "or_absent", skip_serializing_if = "Option::is_none")]
     pub checkpoint: Option<Lsn>,
     /// Why an agent aborted the upgrade or gave up a rollback, or [`Self::failed_follow_ups`].
+    #[serde(default, deserialize_with = "or_absent", skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
     /// The system IDs that earlier upgrades and rollbacks have left behind.
+    #[serde(default, deserialize_with = "valid_items")]
     pub retired: Vec<SystemId>,
     /// What this upgrade or an earlier one has left to do. The primary repeats it while no phase is active.
+    #[serde(default, deserialize_with = "valid_entries", skip_serializing_if = "BTreeMap::is_empty")]
     pub follow_ups: FollowUps,
 }
 
@@ -75,24 +100,30 @@ impl FollowUp {
 }
 
 /// What the operator has asked for. It never changes during an upgrade.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct UpgradePlan {
     /// Counts the cluster's upgrades and checks from 1.
     pub id: u64,
     pub from: PgMajor,
     pub to: PgMajor,
+    #[serde(flatten)]
     pub options: UpgradeOptions,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct UpgradeOptions {
     /// End after `checking`, and leave nothing behind.
+    #[serde(deserialize_with = "or_absent", skip_serializing_if = "Not::not")]
     pub check_only: bool,
     /// The same members have just passed a check, so its trials are not repeated.
+    #[serde(deserialize_with = "or_absent", skip_serializing_if = "Not::not")]
     pub after_check: bool,
     /// Accept the loss of logical slots that `pg_upgrade` does not carry over.
+    #[serde(deserialize_with = "or_absent", skip_serializing_if = "Not::not")]
     pub drop_logical_slots: bool,
     /// Run `ALTER EXTENSION … UPDATE` in `finishing`.
+    #[serde(deserialize_with = "or_absent", skip_serializing_if = "Not::not")]
     pub update_extensions: bool,
 }
 
@@ -252,13 +283,16 @@ impl UpgradePhase {
 }
 
 /// What one member has reported.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct UpgradeReport {
     pub step: UpgradeStep,
     /// Why the member cannot reach the next step. After `checking`, it means that this standby will be cloned.
+    #[serde(default, deserialize_with = "or_absent", skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
+    #[serde(flatten)]
     pub check: UpgradeCheck,
     /// It has stopped PostgreSQL for the rollback.
+    #[serde(default, deserialize_with = "or_absent", skip_serializing_if = "Not::not")]
     pub stopped_for_rollback: bool,
 }
 
@@ -290,13 +324,17 @@ impl UpgradeStep {
 }
 
 /// The findings of a task that has succeeded.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct UpgradeCheck {
     /// From the leader's check: how long `pg_upgrade` is expected to take.
+    #[serde(rename = "estimate_ms", with = "millis::optional", skip_serializing_if = "Option::is_none")]
     pub estimate: Option<Duration>,
     /// A few sentences for the operator, such as the extensions that can be updated. They are stored in the DCS.
+    #[serde(deserialize_with = "valid_items", skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
     /// From [`UpgradeTask::Finish`], for [`Upgrade::follow_ups`].
+    #[serde(skip)]
     pub follow_ups: FollowUps,
 }
 

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tamada_model::{Cluster, Wall};
 
-use crate::adapters::{iso, optional_iso, or_absent};
+use crate::adapters::or_absent;
 use crate::stanza::Ownership;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -62,7 +62,6 @@ pub struct BackupTasks {
     /// The repository for which a first backup was requested.
     pub repository: Option<String>,
     /// No backup expires before this time.
-    #[serde(with = "optional_iso")]
     pub keep_until: Option<Wall>,
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "or_absent")]
     pub ownership: Option<Ownership>,
@@ -133,22 +132,18 @@ pub struct TaskState {
 pub struct Scheduled {
     pub cron: String,
     /// When `next` was computed.
-    #[serde(with = "iso")]
     pub since: Wall,
-    #[serde(with = "iso")]
     pub next: Wall,
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Request {
     pub reason: Reason,
-    #[serde(with = "iso")]
     pub at: Wall,
     /// The member that the operator has chosen for a verification.
     pub member: Option<String>,
     /// The attempts that have failed or were interrupted.
     pub attempts: u32,
-    #[serde(default, with = "optional_iso")]
     pub retry_at: Option<Wall>,
     /// The backup was cancelled, but archiving still needs the stanza to be created or upgraded.
     #[serde(default, skip_serializing_if = "Not::not")]
@@ -202,9 +197,7 @@ pub struct TaskClaim {
     /// The agent's process, as in the member key. The task ends with that process.
     pub agent: String,
     /// The `at` of the request that it serves.
-    #[serde(with = "iso")]
     pub requested_at: Wall,
-    #[serde(with = "iso")]
     pub started_at: Wall,
     /// What it is doing, for the operator.
     pub step: Option<String>,
@@ -214,7 +207,6 @@ pub struct TaskClaim {
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct Outcome {
     pub member: String,
-    #[serde(with = "iso")]
     pub ended_at: Wall,
     pub seconds: u64,
     /// The label of the backup that was taken or restored.

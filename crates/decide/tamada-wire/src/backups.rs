@@ -1,15 +1,12 @@
-//! The body of `GET /tamada/backups`, a restore plan as JSON, and recovery targets as the operator types them.
+//! The body of `GET /tamada/backups`, and recovery targets as the operator types them.
 
 use serde_json::{Value, json};
+use tamada_model::formats::{read, read_struct};
 use tamada_model::{
-    Backup, BackupFiles, Branch, Catalog, FormerBackup, Lsn, RecoveryTarget, Restorability, RestorableRange,
-    RestorePlan, SegmentSize, SystemId, Timeline, WalRun, WalTail, Wall,
+    Backup, BackupFiles, Catalog, Lsn, RecoveryTarget, Restorability, RestorableRange, SegmentSize, WalRun, WalTail,
 };
 
-use crate::time::{self, Parsed, ZonedTime};
-
-/// PostgreSQL's limit for the name of a restore point.
-const MAX_NAME_BYTES: usize = 63;
+use crate::time::{self, Parsed};
 
 /// Why a text is not a recovery target. Each variant carries the text.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -21,7 +18,8 @@ pub enum InvalidTarget {
     #[error("{0:?} is not an LSN. Write it as in 0/3000060")]
     NotAnLsn(String),
     #[error(
-        "{0:?} is not the name of a restore point, which has 1 to {MAX_NAME_BYTES} bytes and no control characters"
+        "{0:?} is not the name of a restore point, which has 1 to {max} bytes and no control characters",
+        max = RecoveryTarget::MAX_NAME_BYTES
     )]
     NotAName(String),
 }
@@ -40,27 +38,7 @@ pub fn lsn_target(text: &str) -> Result<RecoveryTarget, InvalidTarget> {
 }
 
 pub fn name_target(text: &str) -> Result<RecoveryTarget, InvalidTarget> {
-    let is_valid = (1..=MAX_NAME_BYTES).contains(&text.len()) && !text.contains(char::is_control);
-    if is_valid { Ok(RecoveryTarget::Name(text.to_owned())) } else { Err(InvalidTarget::NotAName(text.to_owned())) }
-}
-
-pub fn plan_json(plan: &RestorePlan) -> Value {
-    let (key, target) = match &plan.target {
-        RecoveryTarget::Time(at) => ("target_time", iso(*at)),
-        RecoveryTarget::Lsn(lsn) => ("target_lsn", lsn.to_string()),
-        RecoveryTarget::Name(name) => ("target_name", name.clone()),
-    };
-    json!({key: target, "set": plan.backup, "timeline": plan.timeline.number()})
-}
-
-pub fn parse_plan(value: &Value) -> Option<RestorePlan> {
-    let target = match ["target_time", "target_lsn", "target_name"].map(|key| value[key].as_str()) {
-        [Some(time), None, None] => time_target(time),
-        [None, Some(lsn), None] => lsn_target(lsn),
-        [None, None, Some(name)] => name_target(name),
-        _ => return None,
-    };
-    Some(RestorePlan { target: target.ok()?, backup: text(&value["set"])?, timeline: timeline(&value["timeline"])? })
+    RecoveryTarget::named(text).ok_or_else(|| InvalidTarget::NotAName(text.to_owned()))
 }
 
 /// `ranges`, `foreign_timelines`, and a backup's `restorable` and `problem` are derived from the other fields.
@@ -71,23 +49,23 @@ pub fn catalog_json(catalog: &Catalog) -> Value {
     let mut value = json!({
         "stanza": catalog.stanza,
         "repo": catalog.repo,
-        "system_id": catalog.system_id.to_string(),
+        "system_id": catalog.system_id,
         "backups": catalog.backups.iter().map(|backup| backup_json(catalog, backup)).collect::<Value>(),
         "ranges": catalog.ranges().iter().map(range_json).collect::<Value>(),
         "wal_segment_size": catalog.segment_size.bytes(),
-        "timelines": catalog.branches.iter().map(branch_json).collect::<Value>(),
+        "timelines": catalog.branches,
         "wal": catalog.wal.iter().map(run_json).collect::<Value>(),
-        "former_backups": catalog.former_backups.iter().map(former_json).collect::<Value>(),
-        "own_timeline": catalog.own.map(Timeline::number),
-        "foreign_timelines": catalog.foreign_timelines().into_iter().map(Timeline::number).collect::<Value>(),
-        "colliding_timelines": catalog.collisions.iter().copied().map(Timeline::number).collect::<Value>(),
+        "former_backups": catalog.former_backups,
+        "own_timeline": catalog.own,
+        "foreign_timelines": catalog.foreign_timelines(),
+        "colliding_timelines": catalog.collisions,
         "other_repos": catalog.others.iter().map(other_json).collect::<Value>(),
     });
     for (name, timelines) in
         [("abandoned_timelines", &catalog.abandoned_timelines()), ("mixed_timelines", &catalog.mixed)]
     {
         if !timelines.is_empty() {
-            value[name] = timelines.iter().copied().map(Timeline::number).collect();
+            value[name] = json!(timelines);
         }
     }
     value
@@ -95,41 +73,31 @@ pub fn catalog_json(catalog: &Catalog) -> Value {
 
 pub fn parse_catalog(value: &Value) -> Option<Catalog> {
     Some(Catalog {
-        stanza: text(&value["stanza"])?,
-        repo: value["repo"].as_u64()?.try_into().ok()?,
-        system_id: SystemId::parse(value["system_id"].as_str()?)?,
+        stanza: read(&value["stanza"])?,
+        repo: read(&value["repo"])?,
+        system_id: read(&value["system_id"])?,
         segment_size: SegmentSize::new(value["wal_segment_size"].as_u64()?)?,
         backups: list(&value["backups"], parse_backup)?,
         // Release 0.2.0 does not send them.
-        former_backups: list(&value["former_backups"], parse_former).unwrap_or_default(),
-        branches: list(&value["timelines"], parse_branch)?,
+        former_backups: list(&value["former_backups"], read_struct).unwrap_or_default(),
+        branches: list(&value["timelines"], read_struct)?,
         wal: list(&value["wal"], parse_run)?,
         // Release 0.3.0 does not send the rest.
-        own: timeline(&value["own_timeline"]),
-        collisions: list(&value["colliding_timelines"], timeline).unwrap_or_default(),
-        own_ids: list(&value["abandoned_timelines"], timeline).unwrap_or_default(),
-        mixed: list(&value["mixed_timelines"], timeline).unwrap_or_default(),
+        own: read(&value["own_timeline"]),
+        collisions: read(&value["colliding_timelines"]).unwrap_or_default(),
+        own_ids: read(&value["abandoned_timelines"]).unwrap_or_default(),
+        mixed: read(&value["mixed_timelines"]).unwrap_or_default(),
         others: list(&value["other_repos"], parse_other).unwrap_or_default(),
     })
 }
 
 fn parse_other(value: &Value) -> Option<(u32, Result<Catalog, String>)> {
-    let contents = parse_catalog(value).map(Ok).or_else(|| text(&value["error"]).map(Err))?;
-    Some((value["repo"].as_u64()?.try_into().ok()?, contents))
+    let contents = parse_catalog(value).map(Ok).or_else(|| read(&value["error"]).map(Err))?;
+    Some((read(&value["repo"])?, contents))
 }
 
 fn backup_json(catalog: &Catalog, backup: &Backup) -> Value {
-    let mut fields = json!({
-        "label": backup.label,
-        "type": backup.kind,
-        "start": iso(backup.start),
-        "stop": iso(backup.stop),
-        "start_lsn": backup.start_lsn.to_string(),
-        "stop_lsn": backup.stop_lsn.to_string(),
-        "timeline": backup.timeline.number(),
-        "size": backup.size,
-        "damaged": backup.is_damaged,
-    });
+    let mut fields = json!(backup);
     let (state, detail) = match &backup.files {
         BackupFiles::NotRead => return fields,
         BackupFiles::Unknown(why) => ("unknown", Some(why)),
@@ -149,7 +117,7 @@ fn backup_json(catalog: &Catalog, backup: &Backup) -> Value {
 }
 
 fn parse_files(value: &Value) -> BackupFiles {
-    match (value["state"].as_str(), text(&value["detail"])) {
+    match (value["state"].as_str(), read(&value["detail"])) {
         (Some("unknown"), Some(why)) => BackupFiles::Unknown(why),
         (Some("present"), _) => BackupFiles::Present,
         (Some("missing"), Some(label)) => BackupFiles::Missing(label),
@@ -159,113 +127,56 @@ fn parse_files(value: &Value) -> BackupFiles {
 }
 
 fn parse_backup(value: &Value) -> Option<Backup> {
-    Some(Backup {
-        label: text(&value["label"])?,
-        kind: text(&value["type"])?,
-        start: instant(&value["start"])?,
-        stop: instant(&value["stop"])?,
-        start_lsn: lsn(&value["start_lsn"])?,
-        stop_lsn: lsn(&value["stop_lsn"])?,
-        timeline: timeline(&value["timeline"])?,
-        size: value["size"].as_u64()?,
-        is_damaged: value["damaged"] == true,
-        files: parse_files(&value["files"]),
-    })
-}
-
-fn former_json(backup: &FormerBackup) -> Value {
-    json!({"label": backup.label, "stop": iso(backup.stop), "version": backup.version})
-}
-
-fn parse_former(value: &Value) -> Option<FormerBackup> {
-    Some(FormerBackup {
-        label: text(&value["label"])?,
-        stop: instant(&value["stop"])?,
-        version: text(&value["version"])?,
-    })
+    Some(Backup { files: parse_files(&value["files"]), ..read_struct(value)? })
 }
 
 fn range_json(RestorableRange { timeline, first_backup, end }: &RestorableRange) -> Value {
     json!({
-        "timeline": timeline.number(),
-        "from": iso(first_backup.earliest_target()),
+        "timeline": timeline,
+        "from": first_backup.earliest_target(),
         "from_lsn": first_backup.stop_lsn.to_string(),
-        "last_commit": end.tail.last_commit.map(|(_, at)| iso(at)),
+        "last_commit": end.tail.last_commit.map(|(_, at)| at),
         "to_lsn": end.last_lsn().to_string(),
-        "archived_at": iso(end.archived_at),
+        "archived_at": end.archived_at,
         "missing_segment": end.gap,
-    })
-}
-
-fn branch_json(branch: &Branch) -> Value {
-    json!({
-        "timeline": branch.timeline.number(),
-        "parent": branch.parent.number(),
-        "lsn": branch.at.to_string(),
-        "restore": branch.is_restore,
-        "archived_at": branch.archived_at.map(iso),
-    })
-}
-
-fn parse_branch(value: &Value) -> Option<Branch> {
-    Some(Branch {
-        timeline: timeline(&value["timeline"])?,
-        parent: timeline(&value["parent"])?,
-        at: lsn(&value["lsn"])?,
-        is_restore: value["restore"].as_bool()?,
-        archived_at: instant(&value["archived_at"]),
     })
 }
 
 fn run_json(run: &WalRun) -> Value {
     json!({
-        "timeline": run.timeline.number(),
+        "timeline": run.timeline,
         "start_lsn": run.start.to_string(),
         "end_lsn": run.end.to_string(),
-        "archived_at": iso(run.archived_at),
+        "archived_at": run.archived_at,
         "switch_lsn": run.tail.switch.map(|lsn| lsn.to_string()),
-        "last_commit": run.tail.last_commit.map(|(_, at)| iso(at)),
+        "last_commit": run.tail.last_commit.map(|(_, at)| at),
         "last_commit_lsn": run.tail.last_commit.map(|(lsn, _)| lsn.to_string()),
     })
 }
 
 fn parse_run(value: &Value) -> Option<WalRun> {
-    let last_commit = lsn(&value["last_commit_lsn"]).zip(instant(&value["last_commit"]));
+    let last_commit = lsn(&value["last_commit_lsn"]).zip(read(&value["last_commit"]));
     Some(WalRun {
-        timeline: timeline(&value["timeline"])?,
+        timeline: read(&value["timeline"])?,
         start: lsn(&value["start_lsn"])?,
         end: lsn(&value["end_lsn"])?,
-        archived_at: instant(&value["archived_at"])?,
+        archived_at: read(&value["archived_at"])?,
         tail: WalTail { switch: lsn(&value["switch_lsn"]), last_commit },
     })
-}
-
-fn iso(at: Wall) -> String {
-    ZonedTime::utc(at).iso()
 }
 
 fn list<T>(value: &Value, parse: fn(&Value) -> Option<T>) -> Option<Vec<T>> {
     value.as_array()?.iter().map(parse).collect()
 }
 
-fn text(value: &Value) -> Option<String> {
-    value.as_str().map(str::to_owned)
-}
-
-fn instant(value: &Value) -> Option<Wall> {
-    time::instant(value.as_str()?)
-}
-
 fn lsn(value: &Value) -> Option<Lsn> {
     Lsn::parse(value.as_str()?)
 }
 
-fn timeline(value: &Value) -> Option<Timeline> {
-    Timeline::new(value.as_u64()?.try_into().ok()?)
-}
-
 #[cfg(test)]
 mod tests {
+    use tamada_model::{RestorePlan, Timeline};
+
     use super::*;
 
     #[test]
@@ -297,9 +208,12 @@ mod tests {
         for target in [time_target("2025-09-24 14:00:00.000001 +02"), lsn_target("1/A0"), name_target("it's")] {
             let plan =
                 RestorePlan { target: target.unwrap(), backup: "20250924-110000F".into(), timeline: Timeline::FIRST };
-            assert_eq!(parse_plan(&plan_json(&plan)), Some(plan));
+            assert_eq!(read(&json!(plan)), Some(plan));
         }
-        assert_eq!(parse_plan(&json!({"target_lsn": "0/1", "target_name": "x", "set": "s", "timeline": 1})), None);
+        assert_eq!(
+            read::<RestorePlan>(&json!({"target_lsn": "0/1", "target_name": "x", "set": "s", "timeline": 1})),
+            None
+        );
     }
 
     #[test]

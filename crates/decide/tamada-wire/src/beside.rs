@@ -3,8 +3,6 @@
 use serde::{Deserialize, Serialize};
 use tamada_model::Wall;
 
-use crate::adapters::iso;
-
 pub const DEFAULT_PORT: u16 = 5433;
 pub const DEFAULT_KEEP_SECONDS: u32 = 24 * 3600;
 
@@ -37,7 +35,6 @@ pub enum CopyState {
         progress: String,
     },
     Ready {
-        #[serde(with = "iso")]
         expires_at: Wall,
         #[serde(skip_serializing_if = "Option::is_none")]
         last_commit: Option<String>,

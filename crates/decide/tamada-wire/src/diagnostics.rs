@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tamada_model::{Code, Wall};
 
-use crate::adapters::{iso, iso_or_error, optional_iso, or_error};
+use crate::adapters::or_error;
 use crate::code::ReportedCode;
 use crate::integrity::{Checksums, Wraparound};
 
@@ -23,9 +23,7 @@ pub struct Diagnostics {
     pub member: String,
     /// The member's clock when the request arrived and when the response left, so that the caller can tell clock
     /// skew from delay.
-    #[serde(with = "iso")]
     pub received_at: Wall,
-    #[serde(with = "iso")]
     pub sent_at: Wall,
     /// Whether the member has read the DCS within `ttl`.
     pub reads_dcs: bool,
@@ -287,7 +285,7 @@ pub struct Certificate {
     /// The key or parameter that names the file.
     pub setting: String,
     pub file: String,
-    #[serde(with = "iso_or_error")]
+    #[serde(with = "or_error")]
     pub expires_at: Result<Wall, String>,
 }
 
@@ -304,7 +302,6 @@ pub struct Watchdog {
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct ArchiveBacklog {
     pub files: u64,
-    #[serde(default, with = "optional_iso")]
     pub oldest_at: Option<Wall>,
 }
 

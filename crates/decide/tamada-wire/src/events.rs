@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tamada_model::Wall;
 pub use tamada_model::{EventKind as Kind, EventSeverity as Severity};
 
-use crate::adapters::{event_kind, event_severity, iso, optional_iso};
+use crate::adapters::{event_kind, event_severity};
 
 /// Older events are dropped, unless they are open.
 const MAX_EVENTS: usize = 300;
@@ -21,7 +21,6 @@ const MAX_TEXT_BYTES: usize = 1000;
 pub struct Event {
     /// The same on every member, and in every repetition of a notification.
     pub id: String,
-    #[serde(with = "iso")]
     pub at: Wall,
     #[serde(with = "event_kind")]
     pub kind: Kind,
@@ -38,7 +37,7 @@ pub struct Event {
     #[serde(default, rename = "severity", with = "event_severity", skip_serializing_if = "Option::is_none")]
     pub own_severity: Option<Severity>,
     /// When a silence expires.
-    #[serde(default, with = "optional_iso", skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub until: Option<Wall>,
     /// It was recorded during a silence of its kind, and is not sent.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

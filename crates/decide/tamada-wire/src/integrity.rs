@@ -3,8 +3,6 @@
 use serde::{Deserialize, Serialize};
 use tamada_model::Wall;
 
-use crate::adapters::iso;
-
 /// PostgreSQL's default of `autovacuum_freeze_max_age`.
 pub const DEFAULT_FREEZE_AGE: u64 = 200_000_000;
 
@@ -91,6 +89,5 @@ pub struct ChecksumFailures {
     /// `None` for the shared catalogs.
     pub database: Option<String>,
     pub count: u64,
-    #[serde(with = "iso")]
     pub last_at: Wall,
 }

@@ -67,31 +67,20 @@ pub(crate) struct ObjectWriter<'a>(&'a mut Vec<u8>);
 
 impl ObjectWriter<'_> {
     pub(crate) fn object(fill: impl FnOnce(&mut ObjectWriter)) -> String {
-        to_string(|out| ObjectWriter(out).fill(fill))
+        to_string(|out| {
+            out.push(b'{');
+            fill(&mut ObjectWriter(out));
+            out.push(b'}');
+        })
     }
 
-    fn fill(&mut self, fill: impl FnOnce(&mut ObjectWriter)) {
-        self.0.push(b'{');
-        fill(self);
-        self.0.push(b'}');
-    }
-
-    fn key(&mut self, key: &str) {
+    pub(crate) fn put(&mut self, key: &str, value: impl Serialize) {
         if !self.0.ends_with(b"{") {
             self.0.push(b',');
         }
         print(key, COMPACT, self.0);
         self.0.push(b':');
-    }
-
-    pub(crate) fn put(&mut self, key: &str, value: impl Serialize) {
-        self.key(key);
         print(value, COMPACT, self.0);
-    }
-
-    pub(crate) fn inner(&mut self, key: &str, fill: impl FnOnce(&mut ObjectWriter)) {
-        self.key(key);
-        self.fill(fill);
     }
 
     pub(crate) fn put_some(&mut self, key: &str, value: Option<impl Serialize>) {

@@ -16,11 +16,12 @@ mod values;
 
 use std::sync::Arc;
 
-use tamada_model::{Cluster, Document, Initialize, KeyVersion, MemberName, Operation, SystemId, Versioned};
+use tamada_model::formats::read_entries;
+use tamada_model::{Cluster, Initialize, KeyVersion, MemberName, Operation, SystemId, Versioned};
 
 pub use claim::{claims_json, parse_claims};
 pub use duplicates::{duplicates_json, parse_duplicates};
-pub(crate) use member::{discarded_object, reasons_object};
+pub(crate) use member::reasons_object;
 pub use member::{member_json, parse_member, parse_reasons, scheduled_restart_object};
 pub use pitr::{parse_pitr, pitr_json, pitr_object};
 pub use renewal::{RenewalRecord, parse_renewal, renewal_json};
@@ -119,7 +120,7 @@ pub fn parse_cluster<'a>(entries: impl IntoIterator<Item = Entry<'a>>) -> Cluste
             },
             SYNC => cluster.sync = Some(entry.versioned(parse_sync(entry.value))),
             HISTORY => cluster.history = parse_history(entry.value).map(|history| entry.versioned(history)),
-            FAILSAFE => cluster.failsafe = parse_failsafe(entry.value),
+            FAILSAFE => cluster.failsafe = json::object(entry.value).map(|urls| read_entries(&urls.into())),
             CLAIM => cluster.claims = Some(entry.versioned(parse_claims(entry.value))),
             PITR => cluster.pitr = parse_pitr(entry.value).map(|pitr| entry.versioned(pitr)),
             UPGRADE => cluster.upgrade = parse_upgrade(entry.value).map(|upgrade| entry.versioned(upgrade)),
@@ -151,12 +152,6 @@ fn parse_initialize(value: &[u8]) -> Initialize {
 
 fn parse_leader(entry: &Entry) -> Option<Versioned<MemberName>> {
     entry.text().filter(|name| !name.is_empty()).map(|name| entry.versioned(MemberName::new(name)))
-}
-
-fn parse_failsafe(value: &[u8]) -> Option<std::collections::BTreeMap<MemberName, String>> {
-    let text = |url: &serde_json::Value| url.as_str().map(str::to_owned);
-    let map: Document = json::object(value)?;
-    Some(map.iter().filter_map(|(name, url)| Some((MemberName::new(name), text(url)?))).collect())
 }
 
 /// The name and the value of an operation's key.

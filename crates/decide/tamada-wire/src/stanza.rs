@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use tamada_model::{Document, Lineage, Lsn, Timeline, WalPoint, Wall};
 
-use crate::adapters::iso;
 use crate::events::one_line;
 
 /// A cluster's claim on its stanza, in the `backups` key.
@@ -83,7 +82,6 @@ pub struct ClusterRecord {
     pub roles: [Option<String>; 3],
     /// The dynamic configuration.
     pub configuration: Document,
-    #[serde(with = "iso")]
     pub written_at: Wall,
 }
 

@@ -4,9 +4,10 @@ use super::{Backup, Catalog};
 use crate::Lineage;
 
 /// What the repository has of a backup. `pgbackrest info` lists it whatever has become of its files.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum BackupFiles {
     /// The listing has only the names of the backups, or is from release 0.4.0.
+    #[default]
     NotRead,
     /// The repository did not say. The text quotes pgBackRest.
     Unknown(String),

@@ -2,92 +2,30 @@
 
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
 use serde_json::json;
-use tamada_model::{Claims, CommandClaim, Initiator, LeavingNode, MemberName, Wall};
+use tamada_model::Claims;
 
-use crate::adapters::{iso, or_absent};
 use crate::events::one_line;
 
 /// No value in the key keeps the commands out for longer.
 const LONGEST_TTL: Duration = Duration::from_secs(300);
 
-#[derive(Serialize, Deserialize, Default)]
-#[serde(default)]
-struct StoredClaims {
-    #[serde(deserialize_with = "or_absent", skip_serializing_if = "Option::is_none")]
-    held: Option<StoredClaim>,
-    #[serde(deserialize_with = "or_absent", skip_serializing_if = "Option::is_none")]
-    pitr: Option<StoredInitiator>,
-    #[serde(deserialize_with = "or_absent", skip_serializing_if = "Option::is_none")]
-    upgrade: Option<StoredInitiator>,
-}
-
-#[derive(Serialize, Deserialize)]
-struct StoredClaim {
-    id: String,
-    command: String,
-    by: String,
-    #[serde(with = "iso")]
-    renewed_at: Wall,
-    ttl_ms: u64,
-    #[serde(default, deserialize_with = "or_absent", skip_serializing_if = "Option::is_none")]
-    leaving: Option<StoredNode>,
-}
-
-#[derive(Serialize, Deserialize)]
-struct StoredNode {
-    member: String,
-    node: String,
-    node_id: String,
-}
-
-#[derive(Serialize, Deserialize)]
-struct StoredInitiator {
-    id: u64,
-    by: String,
-}
-
 /// What is malformed counts as absent. The texts end up on terminals, so they lose their control characters.
 pub fn parse_claims(value: &[u8]) -> Claims {
-    let stored: StoredClaims = serde_json::from_slice(value).unwrap_or_default();
-    let node = |StoredNode { member, node, node_id }| {
-        Some(LeavingNode {
-            member: MemberName::new(member),
-            address: node,
-            id: u64::from_str_radix(&node_id, 16).ok()?,
-        })
-    };
-    let claim = |held: StoredClaim| CommandClaim {
-        id: held.id,
-        command: one_line(&held.command),
-        by: one_line(&held.by),
-        renewed_at: held.renewed_at,
-        ttl: Duration::from_millis(held.ttl_ms).min(LONGEST_TTL),
-        leaving: held.leaving.and_then(node),
-    };
-    let initiator = |StoredInitiator { id, by }| Initiator { id, by: one_line(&by) };
-    Claims { held: stored.held.map(claim), pitr: stored.pitr.map(initiator), upgrade: stored.upgrade.map(initiator) }
+    let mut claims: Claims = serde_json::from_slice(value).unwrap_or_default();
+    if let Some(held) = &mut claims.held {
+        held.command = one_line(&held.command);
+        held.by = one_line(&held.by);
+        held.ttl = held.ttl.min(LONGEST_TTL);
+    }
+    for initiator in claims.pitr.iter_mut().chain(&mut claims.upgrade) {
+        initiator.by = one_line(&initiator.by);
+    }
+    claims
 }
 
 pub fn claims_json(claims: Claims) -> String {
-    let node = |LeavingNode { member, address, id }| StoredNode {
-        member: member.to_string(),
-        node: address,
-        node_id: format!("{id:016x}"),
-    };
-    let claim = |held: CommandClaim| StoredClaim {
-        id: held.id,
-        command: held.command,
-        by: held.by,
-        renewed_at: held.renewed_at,
-        ttl_ms: u64::try_from(held.ttl.as_millis()).unwrap_or(u64::MAX),
-        leaving: held.leaving.map(node),
-    };
-    let initiator = |Initiator { id, by }| StoredInitiator { id, by };
-    let Claims { held, pitr, upgrade } = claims;
-    let stored = StoredClaims { held: held.map(claim), pitr: pitr.map(initiator), upgrade: upgrade.map(initiator) };
-    crate::json::compact(&json!(stored))
+    crate::json::compact(&json!(claims))
 }
 
 #[cfg(test)]

@@ -1,14 +1,16 @@
 //! The `members/<name>` key, in which a member publishes its state.
 
+use std::sync::Arc;
+
 use serde_json::{Value, json};
 use tamada_model::document::{scalar_text, truthy};
+use tamada_model::formats::{read, read_struct};
 use tamada_model::{
-    AgentId, ChangedValue, DataState, Discarded, Document, Equivalence, Lsn, Member, PendingRestart, RestartConditions,
-    Role, ScheduledRestart, Site, Tags, Timeline, WalPoint,
+    ChangedValue, DataState, Document, Lsn, Member, PendingRestart, RestartConditions, Role, ScheduledRestart, Tags,
 };
 
-use super::values::{fingerprint_object, lsn, parse_fingerprint, parse_timeline};
-use crate::json::{Fields, ObjectWriter};
+use super::values::{fingerprint_object, parse_fingerprint};
+use crate::json::ObjectWriter;
 use crate::{json, time, url};
 
 /// A malformed field counts as absent. A malformed value gives a member with no fields set.
@@ -25,19 +27,19 @@ fn read_field(member: &mut Member, key: &str, value: Value) {
         "role" => member.role = value.as_str().and_then(Role::parse),
         "version" => member.version = text(value),
         "tags" => member.tags = parse_tags(value),
-        "site" => member.site = value.as_str().and_then(Site::new),
+        "site" => member.site = read(&value),
         "checkpoint_after_promote" => member.checkpoint_after_promote = value.as_bool(),
         "pending_restart" => member.pending_restart = truthy(&value),
         "pending_restart_reason" => member.pending_restart_reason = parse_reasons(&value),
-        "xlog_location" => member.xlog_location = lsn(&value),
-        "receive_lsn" => member.receive_lsn = lsn(&value),
-        "replay_lsn" => member.replay_lsn = lsn(&value),
+        "xlog_location" => member.xlog_location = read(&value),
+        "receive_lsn" => member.receive_lsn = read(&value),
+        "replay_lsn" => member.replay_lsn = read(&value),
         "replication_state" => member.replication_state = text(value),
-        "timeline" => member.timeline = parse_timeline(&value),
+        "timeline" => member.timeline = read(&value),
         "scheduled_restart" => member.scheduled_restart = value.as_object().and_then(parse_restart),
         "pause" => member.pause = truthy(&value),
         "failsafe_quorum" => member.supports_quorum_failsafe = truthy(&value),
-        "discarded" => member.discarded = parse_discarded(&value),
+        "discarded" => member.discarded = read_struct(&value),
         "stuck" => member.stuck = text(value),
         "stalled" => member.stalled = text(value),
         "logins_fail" => member.logins_fail = truthy(&value),
@@ -45,15 +47,15 @@ fn read_field(member: &mut Member, key: &str, value: Value) {
         "origin" => member.fingerprint = parse_fingerprint(&value),
         "pitr" => member.supports_pitr = truthy(&value),
         "stopped_for_pitr" => member.stopped_for_pitr = value.as_u64(),
-        "stopped_at" => member.stopped_at = parse_point(&value),
+        "stopped_at" => member.stopped_at = read_struct(&value),
         "data" => member.data = value.as_str().and_then(DataState::parse),
-        "equivalence" => member.equivalence = parse_equivalence(&value).map(Into::into),
+        "equivalence" => member.equivalence = read_struct(&value).map(Arc::new),
         "upgrade" => member.supports_upgrade = truthy(&value),
         "fast_failover" => member.supports_fast_failover = truthy(&value),
         "switchback" => member.supports_switchback = truthy(&value),
         "held_slots" => member.supports_held_slots = truthy(&value),
         "outdated_sync" => member.outdated_sync = value.as_str().map(tamada_model::KeyVersion::new),
-        "agent" => member.agent = value.as_str().and_then(AgentId::parse),
+        "agent" => member.agent = read(&value),
         _ => {}
     }
 }
@@ -111,14 +113,14 @@ pub fn member_json(member: &Member) -> String {
 }
 
 fn put_member(member: &Member, fields: &mut ObjectWriter) {
-    let position = |lsn: Option<Lsn>| lsn.filter(|lsn| !lsn.is_zero()).map(Lsn::bytes);
+    let position = |lsn: Option<Lsn>| lsn.filter(|lsn| !lsn.is_zero());
     fields.put_some("conn_url", member.conn_url.as_deref());
     fields.put_some("api_url", member.api_url.as_deref());
     fields.put_some("state", member.state.as_deref());
     fields.put_some("role", member.role.map(Role::text));
     fields.put_some("version", member.version.as_deref());
     fields.put_some("proxy_url", member.proxy_url.as_deref());
-    fields.put_some("site", member.site.as_ref().map(Site::as_str));
+    fields.put_some("site", member.site.as_ref());
     fields.put_some("checkpoint_after_promote", member.checkpoint_after_promote);
     fields.put_some("tags", (!member.tags.0.is_empty()).then(|| member.tags.0.clone()));
     fields.put_flag("pending_restart", member.pending_restart);
@@ -127,11 +129,11 @@ fn put_member(member: &Member, fields: &mut ObjectWriter) {
     fields.put_some("replay_lsn", position(member.replay_lsn));
     fields.put_some("receive_lsn", position(member.receive_lsn));
     fields.put_some("replication_state", member.replication_state.as_deref());
-    fields.put_some("timeline", member.timeline.map(Timeline::number));
+    fields.put_some("timeline", member.timeline);
     fields.put_some("scheduled_restart", member.scheduled_restart.as_ref().map(scheduled_restart_object));
     fields.put_flag("pause", member.pause);
     fields.put_flag("failsafe_quorum", member.supports_quorum_failsafe);
-    fields.put_some("discarded", member.discarded.as_ref().map(discarded_object));
+    fields.put_some("discarded", member.discarded);
     fields.put_some("stuck", member.stuck.as_deref());
     fields.put_some("stalled", member.stalled.as_deref());
     fields.put_flag("logins_fail", member.logins_fail);
@@ -139,60 +141,15 @@ fn put_member(member: &Member, fields: &mut ObjectWriter) {
     fields.put_some("origin", member.fingerprint.map(fingerprint_object));
     fields.put_flag("pitr", member.supports_pitr);
     fields.put_some("stopped_for_pitr", member.stopped_for_pitr);
-    fields.put_some("stopped_at", member.stopped_at.map(point_object));
+    fields.put_some("stopped_at", member.stopped_at);
     fields.put_some("data", member.data.map(DataState::text));
-    fields.put_some("equivalence", member.equivalence.as_deref().map(equivalence_object));
+    fields.put_some("equivalence", member.equivalence.as_deref());
     fields.put_flag("upgrade", member.supports_upgrade);
     fields.put_flag("fast_failover", member.supports_fast_failover);
     fields.put_flag("switchback", member.supports_switchback);
     fields.put_flag("held_slots", member.supports_held_slots);
     fields.put_some("outdated_sync", member.outdated_sync.as_ref().map(tamada_model::KeyVersion::as_str));
-    fields.put_some("agent", member.agent.map(|agent| agent.to_string()).as_deref());
-}
-
-fn equivalence_object(Equivalence { differences, preloads, plugins }: &Equivalence) -> Value {
-    let mut fields = Fields::default();
-    fields.put_some("differences", (!differences.is_empty()).then(|| json!(differences)));
-    fields.put_some("preloads", (!preloads.is_empty()).then(|| json!(preloads)));
-    fields.put_some("plugins", (!plugins.is_empty()).then(|| json!(plugins)));
-    fields.into_value()
-}
-
-fn parse_equivalence(value: &Value) -> Option<Equivalence> {
-    let object = value.as_object()?;
-    let texts = |key: &str| object.get(key).and_then(Value::as_array).into_iter().flatten().cloned().filter_map(text);
-    Some(Equivalence {
-        differences: texts("differences").collect(),
-        preloads: texts("preloads").collect(),
-        plugins: texts("plugins").collect(),
-    })
-}
-
-fn point_object(point: WalPoint) -> Value {
-    json!({"timeline": point.timeline.number(), "lsn": point.lsn.bytes()})
-}
-
-fn parse_point(value: &Value) -> Option<WalPoint> {
-    Some(WalPoint { timeline: parse_timeline(value.get("timeline")?)?, lsn: lsn(value.get("lsn")?)? })
-}
-
-/// The `discarded` field of the member key and the status document.
-pub(crate) fn discarded_object(discarded: &Discarded) -> Value {
-    let mut fields = Fields::default();
-    fields.put("timeline", discarded.timeline.number());
-    fields.put("from", discarded.from.bytes());
-    fields.put("to", discarded.to.bytes());
-    fields.put_some("transactions", discarded.transactions);
-    fields.into_value()
-}
-
-fn parse_discarded(value: &Value) -> Option<Discarded> {
-    Some(Discarded {
-        timeline: parse_timeline(value.get("timeline")?)?,
-        from: lsn(value.get("from")?)?,
-        to: lsn(value.get("to")?)?,
-        transactions: value.get("transactions").and_then(Value::as_u64),
-    })
+    fields.put_some("agent", member.agent);
 }
 
 /// `{guc: {"old_value": s, "new_value": s}}`; `None` if no restart is pending.

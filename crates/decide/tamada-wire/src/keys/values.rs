@@ -4,9 +4,10 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
+use tamada_model::formats::{read, read_entries};
 use tamada_model::{
     Document, FailoverRequest, FastFailover, HistoryEntry, KeyVersion, LeaderTimeline, Lsn, MemberName, Site, Status,
-    SyncState, Timeline, TimelineFingerprint, WalPoint,
+    SyncState, TimelineFingerprint, WalPoint,
 };
 
 use crate::json::ObjectWriter;
@@ -16,33 +17,33 @@ use crate::{json, time};
 /// and `slots` and `retain_slots` as strings that contain JSON.
 pub fn parse_status(value: &[u8]) -> Status {
     json::fold_object(value, Status::default(), read_status_field).unwrap_or_else(|| {
-        let bare = serde_json::from_slice(value).ok().as_ref().and_then(lsn);
+        let bare = serde_json::from_slice(value).ok();
         Status { optime: bare.unwrap_or_default(), ..Status::default() }
     })
 }
 
 fn read_status_field(status: &mut Status, key: &str, value: Value) {
     match key {
-        "optime" => status.optime = lsn(&value).unwrap_or_default(),
-        "slots" => status.slots = parse_slots(&value),
+        "optime" => status.optime = read(&value).unwrap_or_default(),
+        "slots" => status.slots = read_entries(&unwrapped(&value)),
         "retain_slots" => status.retain_slots = parse_names(&value),
         "lost_slots" => status.lost_slots = parse_names(&value),
         "logical_slots" => status.logical_slots = parse_names(&value),
-        "timeline" => status.timeline = parse_timeline(&value),
+        "timeline" => status.timeline = read(&value),
         "origin" => status.fingerprint = parse_fingerprint(&value),
-        "archived_timeline" => status.archived_timeline = parse_timeline(&value),
+        "archived_timeline" => status.archived_timeline = read(&value),
         "ended" => status.ended = value == Value::Bool(true),
-        "current_site" => status.current_site = value.as_str().and_then(Site::new),
-        "switchback" => status.switchback = value.as_str().map(MemberName::new),
+        "current_site" => status.current_site = read(&value),
+        "switchback" => status.switchback = read(&value),
         _ => {}
     }
 }
 
 pub fn status_json(status: &Status) -> String {
     ObjectWriter::object(|object| {
-        object.put("optime", status.optime.bytes());
+        object.put("optime", status.optime);
         if !status.slots.is_empty() {
-            object.inner("slots", |slots| status.slots.iter().for_each(|(name, lsn)| slots.put(name, lsn.bytes())));
+            object.put("slots", &status.slots);
         }
         if !status.retain_slots.is_empty() {
             let mut names = status.retain_slots.clone();
@@ -55,52 +56,32 @@ pub fn status_json(status: &Status) -> String {
         if !status.logical_slots.is_empty() {
             object.put("logical_slots", status.logical_slots.clone());
         }
-        object.put_some("timeline", status.timeline.map(Timeline::number));
+        object.put_some("timeline", status.timeline);
         object.put_some("origin", status.fingerprint.map(fingerprint_object));
-        object.put_some("archived_timeline", status.archived_timeline.map(Timeline::number));
+        object.put_some("archived_timeline", status.archived_timeline);
         object.put_some("ended", status.ended.then_some(true));
-        object.put_some("current_site", status.current_site.as_ref().map(Site::as_str));
-        object.put_some("switchback", status.switchback.as_ref().map(MemberName::as_str));
+        object.put_some("current_site", status.current_site.as_ref());
+        object.put_some("switchback", status.switchback.as_ref());
     })
-}
-
-/// A WAL position, as a number or a numeric string.
-pub(super) fn lsn(value: &Value) -> Option<Lsn> {
-    match value {
-        Value::Number(number) => number.as_u64().map(Lsn::new),
-        Value::String(text) => text.trim().parse().ok().map(Lsn::new),
-        Value::Null | Value::Bool(_) | Value::Array(_) | Value::Object(_) => None,
-    }
-}
-
-fn parse_slots(value: &Value) -> BTreeMap<String, Lsn> {
-    match &*unwrapped(value) {
-        Value::Object(slots) => slots.iter().filter_map(|(name, at)| Some((name.clone(), lsn(at)?))).collect(),
-        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) | Value::Array(_) => BTreeMap::new(),
-    }
 }
 
 /// The timeline fingerprint, in the field `origin`. Patroni ignores it.
 pub(crate) fn fingerprint_object(TimelineFingerprint { timeline, checksum }: TimelineFingerprint) -> Value {
-    json!({"timeline": timeline.number(), "checksum": format!("{checksum:08x}")})
-}
-
-pub(super) fn parse_timeline(value: &Value) -> Option<Timeline> {
-    u32::try_from(value.as_u64()?).ok().and_then(Timeline::new)
+    json!({"timeline": timeline, "checksum": format!("{checksum:08x}")})
 }
 
 /// `[[timeline, switchpoint], …]`, a field that only Tamada has.
 pub(crate) fn history_array(history: &[WalPoint]) -> Value {
-    history.iter().map(|point| json!([point.timeline.number(), point.lsn.bytes()])).collect()
+    history.iter().map(|point| json!([point.timeline, point.lsn])).collect()
 }
 
 pub(crate) fn parse_history_array(value: &Value) -> Vec<WalPoint> {
-    let line = |line: &Value| Some(WalPoint { timeline: parse_timeline(line.get(0)?)?, lsn: lsn(line.get(1)?)? });
+    let line = |line: &Value| Some(WalPoint { timeline: read(line.get(0)?)?, lsn: read(line.get(1)?)? });
     value.as_array().into_iter().flatten().filter_map(line).collect()
 }
 
 pub(crate) fn parse_fingerprint(value: &Value) -> Option<TimelineFingerprint> {
-    let timeline = parse_timeline(value.get("timeline")?)?;
+    let timeline = read(value.get("timeline")?)?;
     let checksum = u32::from_str_radix(value.get("checksum")?.as_str()?, 16).ok()?;
     Some(TimelineFingerprint { timeline, checksum })
 }
@@ -175,7 +156,7 @@ pub fn parse_sync(value: &[u8]) -> SyncState {
     let standbys = text(&object, "sync_standby").unwrap_or_default();
     let aliases = object.get(ALIASES).and_then(Value::as_object);
     let member = |listed: &str| aliases.and_then(|names| name(names, listed)).unwrap_or_else(|| listed.into());
-    let quorum = object.get("quorum").and_then(lsn).unwrap_or_default().bytes();
+    let quorum = object.get("quorum").and_then(read::<Lsn>).unwrap_or_default().bytes();
     SyncState {
         leader: Some(leader),
         quorum: u32::try_from(quorum).unwrap_or(u32::MAX),
@@ -183,8 +164,8 @@ pub fn parse_sync(value: &[u8]) -> SyncState {
         binds_voters: text(&object, FAILSAFE).is_some_and(|mode| mode == BY_QUORUM),
         leader_timeline: object
             .get(TIMELINE)
-            .and_then(parse_timeline)
-            .map(|timeline| LeaderTimeline { timeline, promoted_from: object.get(PROMOTED_FROM).and_then(lsn) }),
+            .and_then(read)
+            .map(|timeline| LeaderTimeline { timeline, promoted_from: object.get(PROMOTED_FROM).and_then(read) }),
         fast_failover: FastFailover {
             config: text(&object, FAST_FAILOVER).map(KeyVersion::new),
             revoking: object.get(REVOKING) == Some(&Value::Bool(true)),
@@ -218,8 +199,7 @@ pub fn sync_json(sync: &SyncState) -> String {
     let mut standbys: Vec<String> = sync.standbys.iter().map(&mut listed).collect();
     standbys.sort_unstable();
     let standbys = (!standbys.is_empty()).then(|| standbys.join(","));
-    let leader = sync.leader.as_ref().map(MemberName::as_str);
-    let mut object = json!({"leader": leader, "quorum": sync.quorum, "sync_standby": standbys});
+    let mut object = json!({"leader": sync.leader, "quorum": sync.quorum, "sync_standby": standbys});
     if !aliases.is_empty() {
         object[ALIASES] = aliases.into();
     }
@@ -260,7 +240,7 @@ fn parse_history_entry(line: &Value) -> Option<HistoryEntry> {
     let (reason, loss) = crate::rest::split_loss(text, timeline).unzip();
     Some(HistoryEntry {
         timeline,
-        lsn: lsn(line.get(1)?)?,
+        lsn: read(line.get(1)?)?,
         reason: reason.unwrap_or(text).to_owned(),
         loss,
         at: line.get(3).and_then(Value::as_str).map(str::to_owned),

@@ -122,7 +122,7 @@ fn put_member(report: &Report, fields: &mut Fields) {
     fields.put_flag("restored", report.restored);
     fields.put_some("detached_at", report.detached_at.as_ref().map(tamada_model::KeyVersion::as_str));
     let discarded = report.postgres.as_ref().and_then(|facts| facts.discarded.as_ref());
-    fields.put_some("discarded", discarded.map(keys::discarded_object));
+    fields.put_some("discarded", discarded.map(|discarded| json!(discarded)));
     fields.put_some(
         "at_stake",
         report

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::{Value, json};
+use tamada_model::formats::{read_entries, valid_entries};
 use tamada_model::{Code, Diagnosis, MemberName, Mono, Progress, Report, Wall};
 
 use super::{StatusView, parse_progress, progress_document};
@@ -55,7 +56,7 @@ pub struct WhyDocument {
     pub member: MemberWhy,
     pub scope: String,
     /// The `api_url` of each member in the last read of the DCS. `tamadactl why` finds them by it while the DCS is down.
-    #[serde(default, serialize_with = "write_members", deserialize_with = "read_members")]
+    #[serde(default, deserialize_with = "valid_entries")]
     pub members: BTreeMap<MemberName, String>,
 }
 
@@ -95,18 +96,9 @@ fn read_progress<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Progress>,
     Value::deserialize(from).map(|progress| parse_progress(&json!({"progress": progress})))
 }
 
-fn write_members<S: Serializer>(members: &BTreeMap<MemberName, String>, out: S) -> Result<S::Ok, S::Error> {
-    out.collect_map(members.iter().map(|(name, url)| (name.as_str(), url)))
-}
-
-fn read_members<'de, D: Deserializer<'de>>(from: D) -> Result<BTreeMap<MemberName, String>, D::Error> {
-    Ok(api_urls(&Value::deserialize(from)?))
-}
-
 /// Parses `{"name": "api_url"}`, which is also the body of `GET /failsafe`.
 pub fn api_urls(object: &Value) -> BTreeMap<MemberName, String> {
-    let entries = object.as_object().into_iter().flatten();
-    entries.filter_map(|(name, url)| Some((MemberName::new(name), url.as_str()?.to_owned()))).collect()
+    read_entries(object)
 }
 
 #[cfg(test)]

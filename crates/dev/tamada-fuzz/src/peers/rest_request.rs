@@ -115,7 +115,7 @@ fn check(request: Request) {
             assert_eq!(rest::parse_claim(&json::object(rest::claim_json(&claim).as_bytes()).unwrap()), Some(claim));
         }
         Request::Pitr(PitrRequest::Start(start)) => {
-            assert_eq!(backups::parse_plan(&backups::plan_json(&start.plan)), Some(start.plan));
+            assert_eq!(formats::read(&json!(start.plan)), Some(start.plan));
         }
         _ => {}
     }
