@@ -7,29 +7,30 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use tamada_config::RouterConfig;
 use tamada_diagnose::backups::{last_restored, running};
-use tamada_diagnose::doctor::{Code, MemberFacts, Observed, Outcome, Repository, Status, elapsed};
-use tamada_model::rough_duration;
+use tamada_diagnose::doctor::{Code, MemberFacts, Observed, Outcome, Repository, elapsed};
+use tamada_model::{Severity, rough_duration};
 use tamada_wire::backup_tasks::{BackupTasks, Task};
 use tamada_wire::rest::MemberStatus;
 
 use crate::overview::Overview;
-use crate::verdict::Level;
+use crate::verdict::write_level;
 
 #[derive(Clone, Debug, Serialize)]
 pub struct Row {
     label: &'static str,
-    level: Level,
+    #[serde(serialize_with = "write_level")]
+    level: Severity,
     text: String,
 }
 
-fn row(label: &'static str, level: Level, text: impl Into<String>) -> Row {
+fn row(label: &'static str, level: Severity, text: impl Into<String>) -> Row {
     Row { label, level, text: text.into() }
 }
 
 pub fn clients(overview: &Overview<'_>) -> Vec<Row> {
     let primaries = overview.members.iter().filter(|member| member.is_primary);
     let mut rows: Vec<Row> =
-        primaries.filter_map(|member| Some(row("Primary", Level::Ok, member.address.as_ref()?))).collect();
+        primaries.filter_map(|member| Some(row("Primary", Severity::Ok, member.address.as_ref()?))).collect();
     rows.extend(virtual_ips(&overview.facts.statuses));
     rows.extend(overview.facts.checkup.iter().flat_map(|checkup| checkup.routers.clone()));
     rows
@@ -43,14 +44,14 @@ fn virtual_ips(statuses: &BTreeMap<String, MemberStatus>) -> Vec<Row> {
         }
     }
     if holders.is_empty() && !statuses.is_empty() {
-        return vec![row("Virtual IP", Level::Unknown, "not configured")];
+        return vec![row("Virtual IP", Severity::Unknown, "not configured")];
     }
     let rows = holders.into_iter().map(|((is_for_replicas, ip), names)| {
         let label = if is_for_replicas { "Replica IP" } else { "Virtual IP" };
         match names[..] {
-            [] => row(label, Level::Critical, format!("{ip} on no member that responds")),
-            [name] => row(label, Level::Ok, format!("{ip} on {name}")),
-            _ => row(label, Level::Critical, format!("{ip} on {} at once", names.join(" and "))),
+            [] => row(label, Severity::Critical, format!("{ip} on no member that responds")),
+            [name] => row(label, Severity::Ok, format!("{ip} on {name}")),
+            _ => row(label, Severity::Critical, format!("{ip} on {} at once", names.join(" and "))),
         }
     });
     rows.collect()
@@ -66,15 +67,15 @@ pub fn routers(observed: &Observed, own_name: &str, own: Option<&RouterConfig>) 
         let routing = member.diagnostics.as_ref().ok()?.facts.routing.as_ref().filter(|routing| routing.has_router)?;
         let name = member.name.as_str();
         if let Some(problem) = routing.problems.iter().find(|problem| problem.code == Code::RouterFailed) {
-            return Some(row("Router", Level::Critical, format!("{name}: {}", problem.message)));
+            return Some(row("Router", Severity::Critical, format!("{name}: {}", problem.message)));
         }
         let own = own.filter(|_| name == own_name).into_iter();
         let ports = own.flat_map(|own| [("writes", &own.read_write), ("reads", &own.read_only)]);
         let ports: String = ports.filter_map(|(what, at)| Some(format!(", {what} at {}", at.as_ref()?))).collect();
-        Some(row("Router", Level::Ok, format!("on {name}{ports}")))
+        Some(row("Router", Severity::Ok, format!("on {name}{ports}")))
     };
     let rows: Vec<Row> = members(observed).iter().filter_map(router).collect();
-    if rows.is_empty() { vec![row("Router", Level::Unknown, "no member runs one")] } else { rows }
+    if rows.is_empty() { vec![row("Router", Severity::Unknown, "no member runs one")] } else { rows }
 }
 
 /// `None` until `doctor` has run.
@@ -85,14 +86,14 @@ pub fn backups(overview: &Overview<'_>) -> Option<Vec<Row>> {
         Some(leader) => format!("{leader} did not report it at the last check"),
         None => "not checked without a leader".to_owned(),
     };
-    let archiving = checkup.archiving.clone().unwrap_or_else(|| row("Archiving", Level::Unknown, unknown));
+    let archiving = checkup.archiving.clone().unwrap_or_else(|| row("Archiving", Severity::Unknown, unknown));
     let tasks = BackupTasks::of(facts.keys);
     let in_progress = Task::ALL.into_iter().filter(|_| facts.dcs_error.is_none()).filter_map(|task| {
         // A claim stays in the key if no agent is left to release it.
         let claim = tasks[task].running.as_ref()?;
         facts.keys.member(&claim.member.as_str().into())?;
         let time = rough_duration(elapsed(claim.started_at, facts.at));
-        Some(row("Running", Level::Info, format!("{}, {time} so far", running(&tasks, task)?)))
+        Some(row("Running", Severity::Info, format!("{}, {time} so far", running(&tasks, task)?)))
     });
     Some(checkup.backups.iter().cloned().chain([archiving]).chain(in_progress).collect())
 }
@@ -100,9 +101,7 @@ pub fn backups(overview: &Overview<'_>) -> Option<Vec<Row>> {
 /// `results` are those of `doctor`, the worst first.
 fn finding(results: &[Outcome], label: &'static str, check: &str) -> Option<Row> {
     let worst = results.iter().find(|result| result.check == check)?;
-    let levels = [(Status::Critical, Level::Critical), (Status::Warning, Level::Warning)];
-    let (_, level) = levels.into_iter().find(|(status, _)| worst.status == *status)?;
-    Some(row(label, level, &worst.message))
+    (worst.status >= Severity::Warning).then(|| row(label, worst.status, &worst.message))
 }
 
 pub fn repository(observed: &Observed, results: &[Outcome]) -> Vec<Row> {
@@ -115,23 +114,23 @@ pub fn repository(observed: &Observed, results: &[Outcome]) -> Vec<Row> {
     let lacks_section = members.iter().any(|member| matches!(member.repository, Ok(Repository::NotConfigured)));
     let (level, last) = match repository {
         Some((_, Some(age))) => {
-            (problem.as_ref().map_or(Level::Ok, |problem| problem.level), format!("{} ago", rough_duration(age)))
+            (problem.as_ref().map_or(Severity::Ok, |problem| problem.level), format!("{} ago", rough_duration(age)))
         }
-        Some((_, None)) => (Level::Warning, "none".to_owned()),
-        None if lacks_section && problem.is_none() => (Level::Unknown, "not configured".to_owned()),
-        None => (Level::Unknown, "unknown".to_owned()),
+        Some((_, None)) => (Severity::Warning, "none".to_owned()),
+        None if lacks_section && problem.is_none() => (Severity::Unknown, "not configured".to_owned()),
+        None => (Severity::Unknown, "unknown".to_owned()),
     };
     let mut rows = vec![row("Last backup", level, last)];
     if let Some(cluster) = observed.cluster.as_ref().ok().filter(|_| repository.is_some()) {
         let tasks = BackupTasks::of(&cluster.keys);
-        let level = if tasks[Task::Verify].failure().is_some() { Level::Critical } else { Level::Ok };
+        let level = if tasks[Task::Verify].failure().is_some() { Severity::Critical } else { Severity::Ok };
         rows.push(match last_restored(&tasks) {
             Some(text) => row("Verified", level, text),
-            None => row("Verified", Level::Unknown, "never"),
+            None => row("Verified", Severity::Unknown, "never"),
         });
     }
     rows.extend(
-        problem.or_else(|| Some(row("Repository", Level::Ok, format!("pgBackRest, stanza {}", repository?.0)))),
+        problem.or_else(|| Some(row("Repository", Severity::Ok, format!("pgBackRest, stanza {}", repository?.0)))),
     );
     rows
 }
@@ -145,14 +144,14 @@ fn backlog(observed: &Observed) -> Option<Row> {
     let name = observed.cluster.as_ref().ok()?.keys.leader_name()?;
     let facts = &members(observed).iter().find(|member| member.name == *name)?.diagnostics.as_ref().ok()?.facts;
     if !facts.server.as_ref().ok()?.archives {
-        return Some(row("Archiving", Level::Unknown, "off"));
+        return Some(row("Archiving", Severity::Unknown, "off"));
     }
     let waiting = match facts.host.as_ref().ok()?.archive_backlog.as_ref().ok()?.files {
         0 => "no WAL file waits".to_owned(),
         1 => "1 WAL file waits".to_owned(),
         files => format!("{files} WAL files wait"),
     };
-    Some(row("Archiving", Level::Ok, format!("{waiting} on {name}")))
+    Some(row("Archiving", Severity::Ok, format!("{waiting} on {name}")))
 }
 
 #[cfg(test)]
@@ -181,9 +180,9 @@ mod tests {
         let status =
             |up: bool| MemberStatus::of(&json!({"vip": [{"address": "10.0.0.9/24", "role": "primary", "up": up}]}));
         for (a, b, level, text) in [
-            (false, true, Level::Ok, "10.0.0.9 on b"),
-            (false, false, Level::Critical, "10.0.0.9 on no member that responds"),
-            (true, true, Level::Critical, "10.0.0.9 on a and b at once"),
+            (false, true, Severity::Ok, "10.0.0.9 on b"),
+            (false, false, Severity::Critical, "10.0.0.9 on no member that responds"),
+            (true, true, Severity::Critical, "10.0.0.9 on a and b at once"),
         ] {
             let rows = virtual_ips(&[("a".to_owned(), status(a)), ("b".to_owned(), status(b))].into());
             assert_eq!((rows.len(), rows[0].level, &*rows[0].text), (1, level, text));

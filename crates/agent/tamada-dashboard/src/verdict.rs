@@ -2,8 +2,7 @@
 //!
 //! The rules are tried from the worst state to the best. Causes and hints are those of `why` and `doctor`.
 
-use serde::Serialize;
-use tamada_diagnose::doctor::Status;
+use serde::{Serialize, Serializer};
 use tamada_diagnose::{upgrade, way_back};
 use tamada_model::{Code, Pitr, PitrPhase, Severity};
 
@@ -11,23 +10,14 @@ use crate::incident::{self, Incident};
 use crate::member::MemberView;
 use crate::overview::Overview;
 
-/// The worst comes first.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Level {
-    /// Clients cannot write, or data is at risk.
-    Critical,
-    Warning,
-    /// A step that ends by itself.
-    Info,
-    Ok,
-    /// Or not in use.
-    Unknown,
+pub fn write_level<S: Serializer>(level: &Severity, out: S) -> Result<S::Ok, S::Error> {
+    out.serialize_str(level.text())
 }
 
 #[derive(Debug, Serialize)]
 pub struct Verdict {
-    level: Level,
+    #[serde(serialize_with = "write_level")]
+    level: Severity,
     headline: String,
     cause: Option<String>,
     hint: Option<String>,
@@ -36,14 +26,14 @@ pub struct Verdict {
 }
 
 impl Verdict {
-    fn new(level: Level, headline: impl Into<String>) -> Self {
+    fn new(level: Severity, headline: impl Into<String>) -> Self {
         Self { level, headline: headline.into(), cause: None, hint: None, command: None, incident: None }
     }
 
     /// Only for a cluster that serves its clients: in an outage, an earlier failover would be taken for its end.
     fn after(self, incident: Option<Incident>) -> Self {
         let has_loss = incident.as_ref().is_some_and(|incident| incident.may_have_lost_commits);
-        Self { level: if has_loss { self.level.min(Level::Warning) } else { self.level }, incident, ..self }
+        Self { level: if has_loss { self.level.max(Severity::Warning) } else { self.level }, incident, ..self }
     }
 
     fn explained_by(self, member: &MemberView, overview: &Overview<'_>) -> Self {
@@ -59,7 +49,7 @@ pub fn of(overview: &Overview<'_>) -> Verdict {
         return Verdict {
             hint: Some("stop the clients' writes first: a demotion discards the commits of that member".into()),
             command: Some(overview.commands.line("why", &[])),
-            ..Verdict::new(Level::Critical, format!("More than one primary: {}", names(&primaries)))
+            ..Verdict::new(Severity::Critical, format!("More than one primary: {}", names(&primaries)))
         };
     }
     let primary = primaries.first().copied();
@@ -83,14 +73,14 @@ pub fn of(overview: &Overview<'_>) -> Verdict {
             cause: Some(format!("writes are paused; this phase began at {}", upgrade.since.utc())),
             hint: Some(hint.to_owned()),
             command: Some(overview.commands.line("upgrade", &[])),
-            ..Verdict::new(Level::Warning, upgrade::headline(upgrade))
+            ..Verdict::new(Severity::Warning, upgrade::headline(upgrade))
         };
     }
     match overview.members.iter().find(|member| member.is_leader) {
         Some(leader) if !leader.responds => silent_leader(leader, overview),
         Some(leader) if leader.has(Code::Stalled) || leader.has(Code::AgentStalled) && !overview.mode.pause => {
             let headline = format!("The leader {} is stalled", leader.name());
-            Verdict::new(Level::Critical, headline).explained_by(leader, overview)
+            Verdict::new(Severity::Critical, headline).explained_by(leader, overview)
         }
         Some(leader) if leader.is_primary || overview.mode.standby_cluster && leader.has(Code::Leading) => {
             with_leader(leader, overview).after(incident::recent(overview))
@@ -106,25 +96,25 @@ fn in_recovery(pitr: &Pitr, overview: &Overview<'_>) -> Option<Verdict> {
     let follow = "follow it";
     let (level, step, hint) = match pitr.phase {
         PitrPhase::Completed | PitrPhase::Aborted => return None,
-        PitrPhase::Archiving => (Level::Warning, "the primary archives its last WAL".to_owned(), follow),
-        PitrPhase::Stopping => (Level::Warning, "the members are stopping".to_owned(), follow),
-        PitrPhase::Restoring => (Level::Warning, format!("{name} is being restored"), follow),
+        PitrPhase::Archiving => (Severity::Warning, "the primary archives its last WAL".to_owned(), follow),
+        PitrPhase::Stopping => (Severity::Warning, "the members are stopping".to_owned(), follow),
+        PitrPhase::Restoring => (Severity::Warning, format!("{name} is being restored"), follow),
         PitrPhase::AtTarget => (
-            Level::Warning,
+            Severity::Warning,
             format!("{name} is at the target, and waits for your confirmation"),
             "check the restored data; then confirm",
         ),
         PitrPhase::Confirmed | PitrPhase::Promoting => {
-            (Level::Warning, format!("{name} is being promoted"), "follow it")
+            (Severity::Warning, format!("{name} is being promoted"), "follow it")
         }
         PitrPhase::Failed => {
-            (Level::Critical, format!("the restore of {name} has failed"), "try again, choose another target")
+            (Severity::Critical, format!("the restore of {name} has failed"), "try again, choose another target")
         }
     };
     let member = overview.members.iter().find(|member| member.name() == name.as_str() && member.responds);
     let (level, step, hint) = match member {
         Some(_) => (level, step, hint),
-        None => (Level::Critical, format!("{name} does not respond"), "start that member"),
+        None => (Severity::Critical, format!("{name} does not respond"), "start that member"),
     };
     let hint = match way_back::can_abort_recovery(overview.facts.keys) && pitr.phase != PitrPhase::Confirmed {
         true => format!("{hint}, or go back with --abort"),
@@ -144,15 +134,15 @@ fn in_recovery(pitr: &Pitr, overview: &Overview<'_>) -> Option<Verdict> {
 
 fn without_keys(code: Code, primary: Option<&MemberView>) -> Verdict {
     match primary {
-        _ if code != Code::DcsUnreachable => Verdict::new(Level::Critical, "The DCS lists no members"),
+        _ if code != Code::DcsUnreachable => Verdict::new(Severity::Critical, "The DCS lists no members"),
         Some(primary) if primary.has(Code::FailsafeLeading) => {
             let headline = format!("The DCS is unreachable; failsafe mode keeps {} the primary", primary.name());
-            Verdict::new(Level::Warning, headline)
+            Verdict::new(Severity::Warning, headline)
         }
         Some(primary) => {
-            Verdict::new(Level::Critical, format!("The DCS is unreachable; {} is still the primary", primary.name()))
+            Verdict::new(Severity::Critical, format!("The DCS is unreachable; {} is still the primary", primary.name()))
         }
-        None => Verdict::new(Level::Critical, "The DCS is unreachable, and no primary responds"),
+        None => Verdict::new(Severity::Critical, "The DCS is unreachable, and no primary responds"),
     }
 }
 
@@ -161,7 +151,7 @@ fn silent_leader(leader: &MemberView, overview: &Overview<'_>) -> Verdict {
         true => "the cluster is paused, so there is no automatic failover",
         false => "if it is down, its lock expires within ttl and an eligible replica is promoted",
     };
-    let verdict = Verdict::new(Level::Critical, format!("The leader {} does not respond", leader.name()));
+    let verdict = Verdict::new(Severity::Critical, format!("The leader {} does not respond", leader.name()));
     Verdict { hint: Some(format!("check that host; {hint}")), ..verdict.explained_by(leader, overview) }
 }
 
@@ -175,7 +165,7 @@ fn leader_not_serving(leader: &MemberView, overview: &Overview<'_>) -> Verdict {
     } else {
         format!("The leader {name} is not ready for clients")
     };
-    Verdict::new(Level::Critical, headline).explained_by(leader, overview)
+    Verdict::new(Severity::Critical, headline).explained_by(leader, overview)
 }
 
 fn without_leader(primary: Option<&MemberView>, overview: &Overview<'_>) -> Verdict {
@@ -184,7 +174,7 @@ fn without_leader(primary: Option<&MemberView>, overview: &Overview<'_>) -> Verd
         (None, Some(primary)) => format!("No leader; {} runs as a primary without the lock", primary.name()),
         (None, None) => "No leader, and no primary responds".to_owned(),
     };
-    let verdict = Verdict::new(Level::Critical, headline);
+    let verdict = Verdict::new(Severity::Critical, headline);
     // A member that could be promoted knows best why it is not.
     let rank = |member: &&MemberView| (!member.responds, member.why.hint.is_none(), member.why.cause.is_none());
     match overview.members.iter().min_by_key(rank) {
@@ -205,20 +195,21 @@ fn with_leader(leader: &MemberView, overview: &Overview<'_>) -> Verdict {
     let state = |level, rest: &str| Verdict::new(level, format!("{} is the {role}; {rest}", leader.name()));
     let is = |member: &MemberView, severity: Severity| member.why.severity == severity.text();
     let results = overview.facts.checkup.iter().filter(|checkup| !checkup.is_outdated).flat_map(|run| &run.results);
-    let finding = |status: Status, level| {
+    let finding = |status: Severity| {
         let worst = results.clone().find(|result| result.status == status)?;
+        let level = if status == Severity::Unknown { Severity::Info } else { status };
         let verdict = state(level, &format!("doctor reports {}", worst.code?));
         let command = Some(overview.commands.line("doctor", &[]));
         Some(Verdict { cause: Some(worst.message.clone()), hint: worst.hint.clone(), command, ..verdict })
     };
-    if let Some(verdict) = finding(Status::Critical, Level::Critical) {
+    if let Some(verdict) = finding(Severity::Critical) {
         return verdict;
     }
     if overview.mode.pause {
         return Verdict {
             hint: Some("resume when the maintenance is over".into()),
             command: Some(overview.commands.line("resume", &[])),
-            ..state(Level::Warning, "automatic failover is paused")
+            ..state(Severity::Warning, "automatic failover is paused")
         };
     }
     // A healthy member has a hint if it lacks its virtual IP, or could not apply a setting.
@@ -234,14 +225,14 @@ fn with_leader(leader: &MemberView, overview: &Overview<'_>) -> Verdict {
             (false, 1) => "needs attention",
             (false, _) => "need attention",
         };
-        return state(Level::Warning, &format!("{} {what}", names(&troubled))).explained_by(first, overview);
+        return state(Severity::Warning, &format!("{} {what}", names(&troubled))).explained_by(first, overview);
     }
     if let Some(node) = overview.facts.dcs_nodes.iter().find(|node| node.problem.is_some()) {
         return Verdict {
             cause: node.problem.as_ref().map(|problem| format!("{}: {problem}", node.address)),
             command: Some(overview.commands.line("doctor", &[])),
             ..state(
-                Level::Warning,
+                Severity::Warning,
                 &format!("the DCS node {} needs attention", node.name.as_ref().unwrap_or(&node.address)),
             )
         };
@@ -254,24 +245,24 @@ fn with_leader(leader: &MemberView, overview: &Overview<'_>) -> Verdict {
                 Some(obstacle) => format!("finalize the upgrade; there is no way back, because {obstacle}"),
             }),
             command: Some(overview.commands.line("upgrade --finalize", &[])),
-            ..state(Level::Warning, &format!("{} is the reserve of the upgrade", reserve.name()))
+            ..state(Severity::Warning, &format!("{} is the reserve of the upgrade", reserve.name()))
         };
     }
     if let Some(busy) = overview.members.iter().find(|member| is(member, Severity::Info)) {
-        return state(Level::Info, &format!("{} is busy", busy.name())).explained_by(busy, overview);
+        return state(Severity::Info, &format!("{} is busy", busy.name())).explained_by(busy, overview);
     }
     if overview.facts.checkup.as_ref().is_none_or(|checkup| checkup.is_outdated) {
-        return state(Level::Info, "the checks are running");
+        return state(Severity::Info, "the checks are running");
     }
-    finding(Status::Warning, Level::Warning).or_else(|| finding(Status::Unknown, Level::Info)).unwrap_or_else(|| {
-        let failover = results.clone().find(|result| result.check == "failover" && result.status == Status::Ok);
+    finding(Severity::Warning).or_else(|| finding(Severity::Unknown)).unwrap_or_else(|| {
+        let failover = results.clone().find(|result| result.check == "failover" && result.status == Severity::Ok);
         let cause = failover.map(|result| result.message.clone());
         let replicas = match overview.members.len() - 1 {
             0 => "it has no replica".to_owned(),
             1 => "its replica follows".to_owned(),
             count => format!("{count} replicas follow"),
         };
-        Verdict { cause, ..state(Level::Ok, &replicas) }
+        Verdict { cause, ..state(Severity::Ok, &replicas) }
     })
 }
 
@@ -314,7 +305,7 @@ mod tests {
 
     /// Members are `name:code`, with `*` for a running primary. Other words: `lock=NAME`, `paused`, `no-dcs`,
     /// `lost=NAME`, `pitr=PHASE`, and `doctor=STATUS` or `old-doctor=STATUS`.
-    fn verdict(words: &str) -> (Level, String) {
+    fn verdict(words: &str) -> (Severity, String) {
         let value = |prefix: &str| words.split(' ').find_map(|word| word.strip_prefix(prefix));
         let roster = |name: &str| Roster { members: [(name.into(), Default::default())].into(), ..Roster::default() };
         let keys = Cluster {
@@ -324,7 +315,7 @@ mod tests {
             ..Cluster::default()
         };
         let checkup = |prefix, is_outdated| {
-            let status = [Status::Critical, Status::Warning, Status::Ok]
+            let status = [Severity::Critical, Severity::Warning, Severity::Ok]
                 .into_iter()
                 .find(|status| Some(status.text()) == value(prefix))?;
             let (members, object, message, hint) = Default::default();
@@ -360,13 +351,17 @@ mod tests {
     #[test]
     fn the_page_gets_every_field() {
         let expected = r#"{"level":"ok","headline":"h","cause":null,"hint":null,"command":null,"incident":null}"#;
-        assert_eq!(json!(Verdict::new(Level::Ok, "h")).to_string(), expected);
-        assert_eq!(json!([Level::Critical, Level::Warning, Level::Info]), json!(["critical", "warning", "info"]));
+        assert_eq!(json!(Verdict::new(Severity::Ok, "h")).to_string(), expected);
+        let levels = [Severity::Critical, Severity::Warning, Severity::Info];
+        assert_eq!(
+            levels.map(|level| json!(Verdict::new(level, "h"))["level"].clone()),
+            ["critical", "warning", "info"]
+        );
     }
 
     #[test]
     fn the_worst_state_makes_the_headline() {
-        use Level::{Critical, Info, Ok, Warning};
+        use Severity::{Critical, Info, Ok, Warning};
         for (cluster, level, headline) in [
             ("lock=a a:leading* b:following c:following doctor=ok", Ok, "a is the primary; 2 replicas follow"),
             ("lock=a a:leading* b:following doctor=ok", Ok, "a is the primary; its replica follows"),

@@ -385,9 +385,9 @@ fn initial_state(job: &Job, current: State) -> State {
 
 fn log_explanation(severity: Severity, text: &str) {
     for line in text.lines() {
-        match severity {
-            Severity::Ok | Severity::Info => tracing::info!("{line}"),
-            Severity::Warning | Severity::Fatal => tracing::warn!("{line}"),
+        match severity < Severity::Warning {
+            true => tracing::info!("{line}"),
+            false => tracing::warn!("{line}"),
         }
     }
 }

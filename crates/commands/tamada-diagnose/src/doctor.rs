@@ -12,12 +12,14 @@ mod slow;
 
 use std::time::Duration;
 
+use tamada_model::Severity;
+
 pub use causes::{Entry, entries};
 pub use checks::{
     BYPASS_HINT, Bypassed, CERTIFICATE_CRITICAL, CERTIFICATE_WARNING, Limits, MAX_ARCHIVE_DELAY, overdue_archiving,
     run as check,
 };
-pub use finding::{Code, Outcome, Status};
+pub use finding::{Code, Outcome};
 pub(crate) use observe::dcs_nodes;
 pub use observe::{MemberFacts, Observed, Repository, TrialAge, elapsed, observe, observe_as_agent};
 pub use redundancy::{Redundancy, redundancy};
@@ -26,9 +28,10 @@ pub use settle::check_when_settled;
 pub const DEFAULT_MAX_BACKUP_AGE: Duration = Duration::from_secs(48 * 3600);
 
 /// Monitoring systems show the first line alone, so it names the worst findings.
-pub fn text(scope: &str, verdict: Status, outcomes: &[Outcome]) -> String {
+pub fn text(scope: &str, verdict: Severity, outcomes: &[Outcome]) -> String {
     let mut codes: Vec<&str> = Vec::new();
-    for code in outcomes.iter().filter(|outcome| outcome.status <= Status::Unknown).filter_map(|outcome| outcome.code) {
+    for code in outcomes.iter().filter(|outcome| outcome.status >= Severity::Unknown).filter_map(|outcome| outcome.code)
+    {
         if !codes.contains(&code.text()) {
             codes.push(code.text());
         }
@@ -50,7 +53,7 @@ pub fn text(scope: &str, verdict: Status, outcomes: &[Outcome]) -> String {
             code => code.map_or(outcome.check, Code::text).to_owned(),
         };
         lines.push(format!("{:8}  {name}: {}", outcome.status.text(), outcome.message));
-        let hint = outcome.hint.as_ref().filter(|_| outcome.status != Status::Ignored);
+        let hint = outcome.hint.as_ref().filter(|_| outcome.status != Severity::Ignored);
         lines.extend(hint.map(|hint| format!("{:8}  Hint: {hint}", "")));
     }
     lines.join("\n")

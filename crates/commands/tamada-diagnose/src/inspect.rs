@@ -1,5 +1,6 @@
 //! `why` and `doctor` for a caller in the agent's process, with values in place of printed text.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 
 use tamada_api::client::Client;
@@ -58,7 +59,7 @@ impl Inspector {
     pub async fn doctor(&mut self) -> Result<(doctor::Observed, Vec<Outcome>), String> {
         let observed = doctor::observe(&self.target()?, doctor::TrialAge::Recent).await;
         let mut outcomes = doctor::check(&observed, Limits { backup_age: DEFAULT_MAX_BACKUP_AGE });
-        outcomes.sort_by_key(|outcome| outcome.status);
+        outcomes.sort_by_key(|outcome| Reverse(outcome.status));
         Ok((observed, outcomes))
     }
 

@@ -44,29 +44,6 @@ impl Diagnosis {
     }
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Severity {
-    /// The member is in a steady, healthy state.
-    Ok,
-    /// A step that ends by itself.
-    Info,
-    /// If this lasts, an operator must act.
-    Warning,
-    /// The agent exits.
-    Fatal,
-}
-
-impl Severity {
-    pub fn text(self) -> &'static str {
-        match self {
-            Severity::Ok => "ok",
-            Severity::Info => "info",
-            Severity::Warning => "warning",
-            Severity::Fatal => "fatal",
-        }
-    }
-}
-
 /// A duration in its largest unit that gives at least 2: `90 s`, `5 min`, `3 h`, `12 days`.
 pub fn rough_duration(duration: Duration) -> String {
     let seconds = duration.as_secs();

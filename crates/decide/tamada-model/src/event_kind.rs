@@ -5,26 +5,7 @@
 
 use std::fmt;
 
-use crate::{Code, Escalation};
-
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum EventSeverity {
-    Info,
-    Warning,
-    Critical,
-}
-
-impl EventSeverity {
-    pub const ALL: [Self; 3] = [Self::Info, Self::Warning, Self::Critical];
-
-    pub fn text(self) -> &'static str {
-        match self {
-            Self::Info => "info",
-            Self::Warning => "warning",
-            Self::Critical => "critical",
-        }
-    }
-}
+use crate::{Code, Escalation, Severity};
 
 const ENDED: &str = "-ended";
 
@@ -58,11 +39,11 @@ macro_rules! kinds {
             }
 
             /// For an event that has no severity of its own.
-            pub fn usual_severity(self) -> EventSeverity {
+            pub fn usual_severity(self) -> Severity {
                 match self {
-                    $(Self::$variant => EventSeverity::$severity,)*
-                    Self::Finding(_) => EventSeverity::Warning,
-                    Self::FindingEnded(_) => EventSeverity::Info,
+                    $(Self::$variant => Severity::$severity,)*
+                    Self::Finding(_) => Severity::Warning,
+                    Self::FindingEnded(_) => Severity::Info,
                 }
             }
         }

@@ -4,7 +4,7 @@ use serde::de::{DeserializeOwned, Error};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::{Value, json};
 pub use tamada_model::formats::or_absent;
-use tamada_model::{EventKind, EventSeverity, Wall};
+use tamada_model::{EventKind, Severity, Wall};
 
 /// A fact that could not be read is `{"error": "why"}`.
 pub mod or_error {
@@ -52,12 +52,12 @@ pub mod event_kind {
 pub mod event_severity {
     use super::*;
 
-    pub fn serialize<S: Serializer>(severity: &Option<EventSeverity>, out: S) -> Result<S::Ok, S::Error> {
-        severity.map(EventSeverity::text).serialize(out)
+    pub fn serialize<S: Serializer>(severity: &Option<Severity>, out: S) -> Result<S::Ok, S::Error> {
+        severity.map(Severity::text).serialize(out)
     }
 
-    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Option<EventSeverity>, D::Error> {
+    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Severity>, D::Error> {
         let value = Value::deserialize(from)?;
-        Ok(EventSeverity::ALL.into_iter().find(|severity| value == severity.text()))
+        Ok(Severity::OF_EVENTS.into_iter().find(|severity| value == severity.text()))
     }
 }

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::{Value, json};
-use tamada_model::Wall;
-pub use tamada_model::{EventKind as Kind, EventSeverity as Severity};
+pub use tamada_model::EventKind as Kind;
+use tamada_model::{Severity, Wall};
 
 use crate::adapters::{event_kind, event_severity};
 
@@ -255,6 +255,16 @@ mod tests {
         assert_eq!(list, list.merged(&theirs));
         assert_eq!((list.all().len(), list.open().collect()), (MAX_EVENTS + 1, vec![&ours[0]]));
         assert_eq!(list.get("400"), Some(&ours[2]));
+    }
+
+    #[test]
+    fn a_severity_that_no_event_has_is_read_as_the_usual_one() {
+        let read = |severity: &str| {
+            let mut fields = json!(event(1, Kind::MemberLost));
+            fields["severity"] = severity.into();
+            serde_json::from_value::<Event>(fields).unwrap().severity().text()
+        };
+        assert_eq!(["info", "critical", "fatal", "ok"].map(read), ["info", "critical", "warning", "warning"]);
     }
 
     #[test]

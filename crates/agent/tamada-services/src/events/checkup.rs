@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tamada_diagnose::doctor::{self, DEFAULT_MAX_BACKUP_AGE, Limits, Observed, Outcome, TrialAge};
-use tamada_model::{Cluster, Code, Escalation, Mono};
+use tamada_model::{Cluster, Code, Escalation, Mono, Severity};
 use tamada_os::clock;
 use tamada_postgres::DiskSpace;
 use tamada_wire::backup_tasks::{BackupTasks, Task};
@@ -115,7 +115,7 @@ fn public_outcomes(mut observed: Observed, limits: Limits) -> Vec<Outcome> {
         }
         let identity = |it: &Outcome| (it.check, it.status, it.code, it.members.clone(), it.object.clone());
         // That caller has reasons of its own for what is not checked.
-        let same = public.iter().find(|it| identity(it) == identity(&full) && it.status != doctor::Status::Unknown);
+        let same = public.iter().find(|it| identity(it) == identity(&full) && it.status != Severity::Unknown);
         same.cloned().unwrap_or_else(|| {
             let place = if full.members.is_empty() { "this cluster".to_owned() } else { full.members.join(", ") };
             let message = format!("doctor reports {} on {place}", full.code.map_or(full.check, Code::text));

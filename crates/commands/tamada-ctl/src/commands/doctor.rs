@@ -2,12 +2,13 @@
 
 mod screen;
 
+use std::cmp::Reverse;
 use std::time::Duration;
 
 use serde_json::{Value, json};
 use tamada_config::yaml;
-use tamada_diagnose::doctor::{Code, DEFAULT_MAX_BACKUP_AGE, Limits, Outcome, Status, check_when_settled, text};
-use tamada_model::units;
+use tamada_diagnose::doctor::{Code, DEFAULT_MAX_BACKUP_AGE, Limits, Outcome, check_when_settled, text};
+use tamada_model::{Severity, units};
 use tamada_wire::json;
 
 use crate::cli::{ALL, Args, CLUSTER, IGNORE, MAX_BACKUP_AGE};
@@ -24,7 +25,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
             .map_or(Ok(DEFAULT_MAX_BACKUP_AGE), |text| duration(MAX_BACKUP_AGE, text, "36h or 8d"))?,
     };
     let scope = ctx.scope(args.text(CLUSTER))?;
-    let (mut verdict, mut texts, mut results) = (Status::Ok, Vec::new(), Vec::new());
+    let (mut verdict, mut texts, mut results) = (Severity::Ok, Vec::new(), Vec::new());
     for group in formation::groups_to_diagnose(ctx, args, &scope).await? {
         let (observed, mut outcomes) = check_when_settled(&ctx.target(&scope, group)?, limits).await;
         match &observed.cluster {
@@ -32,21 +33,21 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
             Err(error) => ctx.record_failure(error),
         }
         for outcome in outcomes.iter_mut().filter(|outcome| outcome.code.is_some_and(|code| ignored.contains(&code))) {
-            outcome.status = Status::Ignored;
+            outcome.status = Severity::Ignored;
         }
         for outcome in &mut outcomes {
             formation::add_group_option(outcome.hint.iter_mut().chain([&mut outcome.message]), group);
         }
         outcomes.sort_by_key(Outcome::order);
-        let worst = outcomes.first().map_or(Status::Ok, |worst| worst.status.verdict());
-        verdict = verdict.min(worst);
+        let worst = outcomes.first().map_or(Severity::Ok, Outcome::verdict);
+        verdict = verdict.max(worst);
         let label = formation::label(&scope, group);
         let on_screen = ctx.console.width().map(|width| screen::text(&label, worst, &outcomes, args.flag(ALL), width));
         texts.push((worst, on_screen.unwrap_or_else(|| text(&label, worst, &outcomes))));
         results.extend(outcomes.iter().flat_map(Outcome::results).map(|result| formation::with_group(result, group)));
     }
     // A monitoring system shows the first line, so the worst group comes first.
-    texts.sort_by_key(|(worst, _)| *worst);
+    texts.sort_by_key(|(worst, _)| Reverse(*worst));
     let document = || json!({"cluster": scope, "status": verdict.text(), "results": results});
     ctx.console.print(match Format::from_args(args) {
         Format::Pretty | Format::Topology => {
@@ -57,9 +58,9 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         Format::Yaml => yaml::dump(&document()),
     });
     match verdict {
-        Status::Critical => Err(Failure::Critical),
-        Status::Warning | Status::Unknown => Err(Failure::Reported),
-        Status::Note | Status::Ignored | Status::Ok => Ok(()),
+        Severity::Critical | Severity::Fatal => Err(Failure::Critical),
+        Severity::Unknown | Severity::Warning => Err(Failure::Reported),
+        Severity::Ok | Severity::Ignored | Severity::Note | Severity::Info => Ok(()),
     }
 }
 

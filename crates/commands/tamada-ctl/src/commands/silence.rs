@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use tamada_api::routes;
-use tamada_model::{Code, Escalation, Wall};
-use tamada_wire::events::{Event, EventList, EventsDocument, Kind, Severity};
+use tamada_model::{Code, Escalation, Severity, Wall};
+use tamada_wire::events::{Event, EventList, EventsDocument, Kind};
 use tamada_wire::time::ZonedTime;
 
 use super::doctor::duration;

@@ -1,6 +1,8 @@
 //! Groups findings by their cause, so that the operator gets one step for each thing that is wrong.
 
-use super::finding::{Code, Outcome, Status};
+use std::cmp::Reverse;
+
+use super::finding::{Code, Outcome, Severity};
 
 /// A finding, and those that will end with it.
 pub struct Entry<'a> {
@@ -22,7 +24,7 @@ const HOST_IS_DOWN: [Code; 3] = [Code::MemberAbsent, Code::AgentUnreachable, Cod
 
 /// The worst entry comes first. Passed checks and ignored findings are left out.
 pub fn entries(outcomes: &[Outcome]) -> Vec<Entry<'_>> {
-    let mut findings: Vec<_> = outcomes.iter().filter(|outcome| outcome.status <= Status::Note).collect();
+    let mut findings: Vec<_> = outcomes.iter().filter(|outcome| outcome.status >= Severity::Note).collect();
     findings.sort_by_key(|outcome| CAUSES.iter().take_while(|code| outcome.code != Some(**code)).count());
     let mut entries = Vec::<Entry<'_>>::new();
     for finding in findings {
@@ -31,13 +33,13 @@ pub fn entries(outcomes: &[Outcome]) -> Vec<Entry<'_>> {
             None => entries.push(Entry { cause: finding, consequences: Vec::new() }),
         }
     }
-    entries.sort_by_key(Entry::status);
+    entries.sort_by_key(|entry| Reverse(entry.status()));
     entries
 }
 
 impl Entry<'_> {
-    pub fn status(&self) -> Status {
-        self.consequences.iter().map(|outcome| outcome.status).fold(self.cause.status, Status::min)
+    pub fn status(&self) -> Severity {
+        self.consequences.iter().map(|outcome| outcome.status).fold(self.cause.status, Severity::max)
     }
 }
 
@@ -65,7 +67,7 @@ mod tests {
     use crate::doctor::finding::Findings;
 
     /// Each entry as `cause<consequence,…`, from findings that are about the named host or the cluster.
-    fn grouped(found: &[(Status, Code, &str)]) -> String {
+    fn grouped(found: &[(Severity, Code, &str)]) -> String {
         let mut findings = Findings::new("test");
         for (status, code, host) in found {
             let outcome = findings.add(*status, *code, format!("{}{host}", code.text()));
@@ -82,7 +84,7 @@ mod tests {
 
     #[test]
     fn a_lost_host_is_one_entry_and_hides_no_other_fault() {
-        use Status::{Critical, Warning};
+        use Severity::{Critical, Warning};
         let found = [
             (Warning, Code::DcsNodeDown, "1"),
             (Warning, Code::DcsNodeDown, "3"),
@@ -98,7 +100,7 @@ mod tests {
 
     #[test]
     fn a_lost_majority_stands_for_its_voters() {
-        let found = [(Status::Warning, Code::DcsNodeDown, "1"), (Status::Critical, Code::DcsUnreachable, "")];
+        let found = [(Severity::Warning, Code::DcsNodeDown, "1"), (Severity::Critical, Code::DcsUnreachable, "")];
         assert_eq!(grouped(&found), "dcs-unreachable<dcs-node-down1");
     }
 }

@@ -1,50 +1,15 @@
 //! The results of checks.
 
+use std::cmp::Reverse;
+
 use serde_json::{Value, json};
-pub use tamada_model::Code;
-
-/// The worst comes first.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Status {
-    /// The cluster is down, or will be without action.
-    Critical,
-    Warning,
-    /// The check could not be made.
-    Unknown,
-    /// Worth knowing, and often intended.
-    Note,
-    /// The operator has accepted the finding with `--ignore`.
-    Ignored,
-    Ok,
-}
-
-impl Status {
-    pub fn text(self) -> &'static str {
-        match self {
-            Status::Critical => "critical",
-            Status::Warning => "warning",
-            Status::Unknown => "unknown",
-            Status::Note => "note",
-            Status::Ignored => "ignored",
-            Status::Ok => "ok",
-        }
-    }
-
-    /// The status of a cluster whose worst result has this one.
-    pub fn verdict(self) -> Status {
-        match self {
-            Status::Critical => Status::Critical,
-            Status::Warning | Status::Unknown => Status::Warning,
-            Status::Note | Status::Ignored | Status::Ok => Status::Ok,
-        }
-    }
-}
+pub use tamada_model::{Code, Severity};
 
 /// A finding, or the statement that a check has passed.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Outcome {
     pub check: &'static str,
-    pub status: Status,
+    pub status: Severity,
     /// `None` for a check that has passed.
     pub code: Option<Code>,
     /// Empty for a finding about the cluster.
@@ -59,8 +24,17 @@ pub struct Outcome {
 
 impl Outcome {
     /// The worst come first, and among them a lost site, which causes many of the others.
-    pub fn order(&self) -> (Status, bool) {
-        (self.status, self.code != Some(Code::SiteDown))
+    pub fn order(&self) -> (Reverse<Severity>, bool) {
+        (Reverse(self.status), self.code != Some(Code::SiteDown))
+    }
+
+    /// The status of a cluster whose worst result this is, and the severity of the finding's event.
+    pub fn verdict(&self) -> Severity {
+        match self.status {
+            Severity::Critical | Severity::Fatal => Severity::Critical,
+            Severity::Unknown | Severity::Warning => Severity::Warning,
+            Severity::Ok | Severity::Ignored | Severity::Note | Severity::Info => Severity::Ok,
+        }
     }
 
     pub(super) fn hosts(&self) -> impl Iterator<Item = &String> {
@@ -117,7 +91,7 @@ impl Findings {
         Self { check, outcomes: Vec::new() }
     }
 
-    pub fn add(&mut self, status: Status, code: Code, message: impl Into<String>) -> &mut Outcome {
+    pub fn add(&mut self, status: Severity, code: Code, message: impl Into<String>) -> &mut Outcome {
         let (check, message) = (self.check, message.into());
         self.outcomes.push_mut(Outcome {
             check,
@@ -132,19 +106,19 @@ impl Findings {
     }
 
     pub fn not_checked(&mut self, reason: &str) {
-        self.add(Status::Unknown, Code::NotChecked, format!("not checked: {reason}"));
+        self.add(Severity::Unknown, Code::NotChecked, format!("not checked: {reason}"));
     }
 
     pub fn not_checked_on(&mut self, member: &str, reason: &str) {
         let message = format!("not checked on {member}: {reason}");
         if self.outcomes.iter().all(|outcome| outcome.message != message) {
-            self.add(Status::Unknown, Code::NotChecked, message).on(member);
+            self.add(Severity::Unknown, Code::NotChecked, message).on(member);
         }
     }
 
     /// For what a valid configuration keeps from being checked, which must not fail the cluster on every run.
     pub fn cannot_be_checked(&mut self, reason: &str) {
-        self.add(Status::Note, Code::NotChecked, format!("not checked: {reason}"));
+        self.add(Severity::Note, Code::NotChecked, format!("not checked: {reason}"));
     }
 
     pub fn retain(&mut self, keeps: impl FnMut(&Outcome) -> bool) {
@@ -166,7 +140,7 @@ impl Findings {
         if self.outcomes.is_empty() {
             self.outcomes.push(Outcome {
                 check: self.check,
-                status: Status::Ok,
+                status: Severity::Ok,
                 code: None,
                 members: Vec::new(),
                 host: None,

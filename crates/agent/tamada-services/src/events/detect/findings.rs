@@ -1,13 +1,14 @@
 //! Turns the findings of `doctor` into events and their ends. The row of a code says how it is watched.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tamada_diagnose::doctor::{Outcome, Status};
+use tamada_diagnose::doctor::Outcome;
 use tamada_diagnose::upgrade::interrupting;
-use tamada_model::{Cluster, Code, Escalation, Member, Mono, State};
+use tamada_model::{Cluster, Code, Escalation, Member, Mono, Severity, State};
 use tamada_wire::backup_tasks::{BackupTasks, Task};
-use tamada_wire::events::{Event, FindingOrigin, Kind, Severity};
+use tamada_wire::events::{Event, FindingOrigin, Kind};
 
 use super::conditions::{MAINTENANCE, is_busy};
 use super::{Input, id, quiet};
@@ -70,7 +71,7 @@ impl Tracker {
     pub fn step(&mut self, input: &Input<'_>, checkup: &Checkup<'_>) -> Vec<Event> {
         let (mut before, mut events, now) = (std::mem::take(&mut self.0), Vec::new(), input.now.mono);
         for (condition, Compared { found, open }) in compare(input, checkup) {
-            let (to, last) = (found.first().map(|worst| severity(worst.status)), open.last().copied());
+            let (to, last) = (found.first().map(|worst| worst.verdict()), open.last().copied());
             if to == last.map(Event::severity) {
                 continue;
             }
@@ -107,13 +108,13 @@ struct Compared<'a> {
 
 fn compare<'a>(input: &Input<'a>, checkup: &'a Checkup<'_>) -> BTreeMap<Condition, Compared<'a>> {
     let mut all = BTreeMap::<_, Compared<'_>>::new();
-    for outcome in checkup.outcomes.iter().filter(|outcome| outcome.status.verdict() != Status::Ok) {
+    for outcome in checkup.outcomes.iter().filter(|outcome| outcome.verdict() != Severity::Ok) {
         let Some(code) = outcome.code else { continue };
         let members = outcome.members.iter().cloned().map(Some);
         for member in members.chain(outcome.members.is_empty().then_some(None)) {
             let found = &mut all.entry(Condition { code, member, object: outcome.object.clone() }).or_default().found;
             found.push(outcome);
-            found.sort_by_key(|outcome| outcome.status);
+            found.sort_by_key(|outcome| Reverse(outcome.status));
         }
     }
     for event in input.list.open() {
@@ -123,10 +124,6 @@ fn compare<'a>(input: &Input<'a>, checkup: &'a Checkup<'_>) -> BTreeMap<Conditio
         }
     }
     all
-}
-
-fn severity(status: Status) -> Severity {
-    if status == Status::Critical { Severity::Critical } else { Severity::Warning }
 }
 
 /// How long a change must have lasted before checkups confirm it. `None`: this checkup is no evidence for it.
@@ -173,7 +170,7 @@ fn was_checked(input: &Input<'_>, checkup: &Checkup<'_>, open: &Event) -> bool {
     let check = open.finding.as_ref().map_or("", |origin| &origin.check);
     let hides_it = |outcome: &Outcome| {
         let is_other = outcome.code.map(Kind::Finding) != Some(open.kind);
-        let lacks_facts = outcome.status == Status::Unknown || is_other && is_down(outcome);
+        let lacks_facts = outcome.status == Severity::Unknown || is_other && is_down(outcome);
         let lacks_repository = outcome.code == Some(Code::BackupRepositoryUnusable);
         (lacks_facts && outcome.check == check || lacks_repository && ["backups", "archiving"].contains(&check))
             && (outcome.members.is_empty() || outcome.members.contains(&member))
@@ -209,7 +206,7 @@ fn event(input: &Input<'_>, Condition { code, member, object }: &Condition, foun
             let text = format!("{}{others} [{code}]{}", worst.message, with(". Hint:", &worst.hint));
             Event {
                 finding: Some(FindingOrigin { check: worst.check.to_owned(), object: object.clone() }),
-                own_severity: Some(severity(worst.status)),
+                own_severity: Some(worst.verdict()),
                 ..input.event(Kind::Finding(*code), member.as_deref(), text)
             }
         }

@@ -1,8 +1,8 @@
 //! A primary on this member that has never had the leader lock, while another member has it. The agent stops it within
 //! a cycle, which is too soon for the checks of `doctor`.
 
-use tamada_model::{Cluster, Code, MemberName, Wall};
-use tamada_wire::events::{Event, FindingOrigin, Kind, Severity};
+use tamada_model::{Cluster, Code, MemberName, Severity, Wall};
+use tamada_wire::events::{Event, FindingOrigin, Kind};
 
 use super::Input;
 

@@ -4,7 +4,7 @@ use tamada_model::{LoginObstacle, PeerResponse};
 use tamada_wire::diagnostics::Verdict;
 
 use super::{Input, facts, logins};
-use crate::doctor::finding::{Code, Findings, Status};
+use crate::doctor::finding::{Code, Findings, Severity};
 use crate::doctor::observe::MemberFacts;
 
 /// What an agent that is locked out cannot do. Its open connection lasts until PostgreSQL restarts.
@@ -25,7 +25,7 @@ pub(super) fn keeps_agent_out(member: &MemberFacts) -> bool {
 
 pub fn admission(input: &Input<'_>, findings: &mut Findings) {
     for (name, facts) in input.each(findings, facts) {
-        let status = if input.is_leader(name) { Status::Critical } else { Status::Warning };
+        let status = if input.is_leader(name) { Severity::Critical } else { Severity::Warning };
         if let Some(cause) = &facts.crash_loop {
             findings
                 .add(
@@ -38,7 +38,7 @@ pub fn admission(input: &Input<'_>, findings: &mut Findings) {
         }
         let Some(problem) = &facts.login else { continue };
         let is_out = input.cluster.members.iter().any(|member| member.name.as_str() == name && keeps_agent_out(member));
-        let (detail, once_out) = (&problem.detail, if is_out { status } else { Status::Warning });
+        let (detail, once_out) = (&problem.detail, if is_out { status } else { Severity::Warning });
         let (status, code, text) = match problem.obstacle {
             LoginObstacle::Connections => {
                 (status, Code::ConnectionsExhausted, format!("no connection slot is free: {detail}"))

@@ -5,7 +5,7 @@ use tamada_wire::beside::CopyState;
 
 use super::{Input, data};
 use crate::backups::{EXPIRY_WAITS, Problem, command, failure, last_restored, minute, running};
-use crate::doctor::finding::{Code, Findings, Status};
+use crate::doctor::finding::{Code, Findings, Severity};
 
 /// A task may wait for others that take hours.
 const OVERDUE_SECONDS: f64 = 24.0 * 3600.0;
@@ -17,13 +17,13 @@ pub fn backups(input: &Input<'_>, findings: &mut Findings) -> String {
     let age = data::backups(input, running, findings);
     for problem in Problem::ALL {
         let Some(message) = problem.text(&tasks) else { continue };
-        let status = if problem == Problem::ExpiryHeld { Status::Warning } else { Status::Critical };
+        let status = if problem == Problem::ExpiryHeld { Severity::Warning } else { Severity::Critical };
         findings.add(status, problem.code(), message).hint(problem.remedy(&tasks, input.scope));
     }
     if let Some(why) = tasks.check.as_ref().and_then(|check| check.lost_backup.as_ref()) {
         let hint = format!("to see what can be restored: tamadactl backups {}", input.scope);
         findings
-            .add(Status::Note, Code::BackupDamaged, format!("an older backup cannot be restored: {why}"))
+            .add(Severity::Note, Code::BackupDamaged, format!("an older backup cannot be restored: {why}"))
             .hint(hint);
     }
     let now = tamada_os::clock::now().wall;
@@ -35,8 +35,8 @@ pub fn backups(input: &Input<'_>, findings: &mut Findings) -> String {
         let is_waiting = state.running.is_none() && may_run;
         if let Some(message) = failure(&tasks, task) {
             let (status, code, remedy) = match task == Task::Verify {
-                true => (Status::Critical, Code::VerificationFails, "fix the cause, or take a new full backup"),
-                false => (Status::Warning, Code::BackupFails, "fix the cause"),
+                true => (Severity::Critical, Code::VerificationFails, "fix the cause, or take a new full backup"),
+                false => (Severity::Warning, Code::BackupFails, "fix the cause"),
             };
             let caveat = input.caveat(tamada_model::Action::Backup);
             findings.add(status, code, message).hint(format!("{remedy}; then: tamadactl {command}{caveat}"));
@@ -47,7 +47,7 @@ pub fn backups(input: &Input<'_>, findings: &mut Findings) -> String {
                 false => format!("tamadactl {command} shows what it waits for"),
             };
             let message = format!("the {} has been due since {}", task.noun(), minute(due));
-            findings.add(Status::Warning, Code::BackupTaskOverdue, message).hint(hint);
+            findings.add(Severity::Warning, Code::BackupTaskOverdue, message).hint(hint);
         }
     }
     let passed = [age].into_iter().chain(last_restored(&tasks)).collect::<Vec<_>>().join("; ");
@@ -68,6 +68,6 @@ fn copies(input: &Input<'_>, findings: &mut Findings) {
         };
         let message = format!("{name} has a copy with the target {} in {}: {state}", copy.target, copy.directory);
         let hint = format!("to remove it now: tamadactl pitr {} --discard", input.scope);
-        findings.add(Status::Note, Code::RestoredCopy, message).on(name).hint(hint);
+        findings.add(Severity::Note, Code::RestoredCopy, message).on(name).hint(hint);
     }
 }

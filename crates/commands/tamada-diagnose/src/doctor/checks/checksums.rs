@@ -6,7 +6,7 @@ use tamada_wire::time::ZonedTime;
 
 use super::hosts::DATE;
 use super::{Input, OLDER_AGENT, server};
-use crate::doctor::finding::{Code, Findings, Status};
+use crate::doctor::finding::{Code, Findings, Severity};
 
 const REPAIR: &str = "If PostgreSQL's log names an index's file, REINDEX it; restore a table from a backup. Then run \
     SELECT pg_stat_reset() and ANALYZE in that database";
@@ -14,7 +14,7 @@ const REPAIR: &str = "If PostgreSQL's log names an index's file, REINDEX it; res
 pub fn checksums(input: &Input<'_>, findings: &mut Findings) -> String {
     let members = input.each(findings, |member| Ok(server(member)?.checksums.as_ref().ok_or(OLDER_AGENT)?));
     for (name, checksums) in members.iter().filter(|(_, checksums)| !checksums.failures.is_empty()) {
-        let status = if input.is_leader(name) { Status::Critical } else { Status::Warning };
+        let status = if input.is_leader(name) { Severity::Critical } else { Severity::Warning };
         let places: Vec<_> = checksums.failures.iter().map(describe).collect();
         let message = format!("{name} has read pages with a wrong checksum: {}", places.join("; "));
         let hint = format!("check the disk and the memory of {name}. {}", cure(input, name, &members));

@@ -4,15 +4,15 @@ use tamada_model::MemberName;
 use tamada_wire::rest::SenderStatus;
 
 use super::Input;
-use crate::doctor::finding::{Code, Findings, Status};
+use crate::doctor::finding::{Code, Findings, Severity};
 
 pub fn conflicts(input: &Input<'_>, findings: &mut Findings) {
     let cluster = input.cluster;
     let has_no_standby =
         cluster.keys.trusted_sync().is_ok_and(|sync| sync.leader.is_some() && sync.standbys.is_empty());
     let (severity, consequence) = match cluster.settings.synchronous_mode_strict && has_no_standby {
-        true => (Status::Critical, "; there is no synchronous standby, so commits wait"),
-        false => (Status::Warning, ""),
+        true => (Severity::Critical, "; there is no synchronous standby, so commits wait"),
+        false => (Severity::Warning, ""),
     };
     for member in &cluster.members {
         let senders = &member.reported.senders;

@@ -6,7 +6,7 @@ use tamada_model::{PeerResponse, WalBytes, rough_duration};
 use tamada_wire::diagnostics::{Slot, Trial, Verdict};
 
 use super::{Input, elapsed, host, server, trials};
-use crate::doctor::finding::{Code, Findings, Status};
+use crate::doctor::finding::{Code, Findings, Severity};
 use crate::doctor::observe::{MemberFacts, Repository};
 
 /// A WAL file that has waited this long is not being archived, whatever `pg_stat_archiver` says.
@@ -17,7 +17,7 @@ const ADD_SECTION: &str = "give it the others' backup section and reload; on a c
 
 /// The rule of `archiving-fails`, for a member whose oldest WAL file has `waited`. `failed` is the file of the last
 /// attempt, if that has failed.
-pub fn overdue_archiving(name: &str, failed: Option<&str>, files: u64, waited: Duration) -> Option<(Status, String)> {
+pub fn overdue_archiving(name: &str, failed: Option<&str>, files: u64, waited: Duration) -> Option<(Severity, String)> {
     let is_overdue = waited > MAX_ARCHIVE_DELAY;
     let cause = match failed {
         Some(file) => format!("cannot archive {file}"),
@@ -25,7 +25,7 @@ pub fn overdue_archiving(name: &str, failed: Option<&str>, files: u64, waited: D
         None => return None,
     };
     let message = format!("{name} {cause}; WAL files waiting: {files}, the oldest for {}", rough_duration(waited));
-    Some((if is_overdue { Status::Critical } else { Status::Warning }, message))
+    Some((if is_overdue { Severity::Critical } else { Severity::Warning }, message))
 }
 
 pub fn archiving(input: &Input<'_>, findings: &mut Findings) -> String {
@@ -38,7 +38,7 @@ pub fn archiving(input: &Input<'_>, findings: &mut Findings) -> String {
         if !server.archives {
             if input.is_leader(name) && input.cluster.settings.standby_cluster.is_none() {
                 let message = format!("archive_mode is off on {name}, so there is no point-in-time recovery");
-                findings.add(Status::Note, Code::ArchivingOff, message).on(name);
+                findings.add(Severity::Note, Code::ArchivingOff, message).on(name);
             }
             continue;
         }
@@ -120,7 +120,7 @@ fn after_promotion<'a>(input: &Input<'a>, findings: &mut Findings) -> Vec<&'a st
                     hint = format!("{hint}. Also {ADD_SECTION}");
                 }
                 let message = format!("{name} could not archive WAL as the leader: {detail}");
-                findings.add(Status::Warning, Code::ArchivingWouldFail, message).on(name).hint(hint);
+                findings.add(Severity::Warning, Code::ArchivingWouldFail, message).on(name).hint(hint);
             }
         }
     }
@@ -138,17 +138,17 @@ pub fn backups(input: &Input<'_>, running: Option<String>, findings: &mut Findin
             Err(reason) => findings.not_checked_on(name, reason),
             Ok(Repository::NotConfigured) if lacks_section(input, member) && !replica_cannot_archive(input, member) => {
                 let message = format!("{name} has no backup section, so a point-in-time recovery would be refused");
-                findings.add(Status::Warning, Code::BackupSectionMissing, message).on(name).hint(ADD_SECTION);
+                findings.add(Severity::Warning, Code::BackupSectionMissing, message).on(name).hint(ADD_SECTION);
             }
             Ok(Repository::NotConfigured) => {}
             Ok(Repository::Unreadable(error)) if replica_cannot_archive(input, member) => {
                 let message = format!("{name} cannot list backups, and could not archive WAL as the leader: {error}");
                 let hint =
                     format!("install pgBackRest on {name}, with the same repository and stanza as on the leader");
-                findings.add(Status::Warning, Code::BackupRepositoryUnusable, message).on(name).hint(hint);
+                findings.add(Severity::Warning, Code::BackupRepositoryUnusable, message).on(name).hint(hint);
             }
             Ok(Repository::Unreadable(error)) => findings
-                .add(Status::Warning, Code::BackupRepositoryUnusable, format!("{name} cannot list backups: {error}"))
+                .add(Severity::Warning, Code::BackupRepositoryUnusable, format!("{name} cannot list backups: {error}"))
                 .on(name)
                 .hint("correct backup.pgbackrest or pgBackRest's own configuration; test with pgbackrest check"),
             Ok(Repository::Read { stanza, system_id, last_backup_age }) => {
@@ -157,7 +157,7 @@ pub fn backups(input: &Input<'_>, running: Option<String>, findings: &mut Findin
                     Some(ours) => {
                         let message = format!("the stanza {stanza} of {name} is for system {system_id}, not {ours}");
                         let hint = "name this cluster's stanza, or after pg_upgrade run pgbackrest stanza-upgrade";
-                        findings.add(Status::Critical, Code::BackupRepositoryUnusable, message).on(name).hint(hint);
+                        findings.add(Severity::Critical, Code::BackupRepositoryUnusable, message).on(name).hint(hint);
                     }
                 }
             }
@@ -167,7 +167,7 @@ pub fn backups(input: &Input<'_>, running: Option<String>, findings: &mut Findin
         findings.not_checked("the cluster has no members");
     } else if members.iter().all(|member| matches!(member.repository, Ok(Repository::NotConfigured))) {
         let message = "the age of the last backup is unknown; to set backups up, run tamadactl backups setup";
-        findings.add(Status::Note, Code::BackupsNotConfigured, message);
+        findings.add(Severity::Note, Code::BackupsNotConfigured, message);
     }
     let newest = ages.iter().flatten().min();
     let message = match (newest.map(|age| format!("the last backup ended {} ago", rough_duration(*age))), &running) {
@@ -185,7 +185,7 @@ pub fn backups(input: &Input<'_>, running: Option<String>, findings: &mut Findin
                  limit is {limit}"
             ),
         };
-        findings.add(Status::Warning, Code::BackupTooOld, &message).hint(hint);
+        findings.add(Severity::Warning, Code::BackupTooOld, &message).hint(hint);
     }
     message
 }
@@ -213,7 +213,7 @@ fn slot_copies(input: &Input<'_>, findings: &mut Findings) {
                  of the agent and of PostgreSQL on {name}"
             )
         };
-        findings.add(Status::Warning, Code::SlotNotCopied, message).on(name).hint(hint);
+        findings.add(Severity::Warning, Code::SlotNotCopied, message).on(name).hint(hint);
     }
 }
 
@@ -239,7 +239,7 @@ fn consumer(input: &Input<'_>, leader: &str, slot: &Slot, findings: &mut Finding
     if let Some(text) = &slot.gap {
         let hint = "copy the consumer's data again, with a new slot: on a subscriber, DROP SUBSCRIPTION, empty its tables, \
                     and CREATE SUBSCRIPTION. This finding ends when the slot is dropped";
-        findings.add(Status::Warning, Code::SlotGap, text).on(leader).about(name).hint(hint);
+        findings.add(Severity::Warning, Code::SlotGap, text).on(leader).about(name).hint(hint);
     }
     if slot.held != Some(false) || slot.lost || input.cluster.members.len() < 2 {
         return;
@@ -269,7 +269,7 @@ fn consumer(input: &Input<'_>, leader: &str, slot: &Slot, findings: &mut Finding
         );
         (format!("the logical slot {name} exists only on {leader}, and is lost when the leader changes"), hint)
     };
-    findings.add(Status::Note, Code::SlotNotHeld, message).on(leader).about(name).hint(hint);
+    findings.add(Severity::Note, Code::SlotNotHeld, message).on(leader).about(name).hint(hint);
 }
 
 fn blocked_consumers(input: &Input<'_>, name: &str, slots: &[String], findings: &mut Findings) {
@@ -288,5 +288,5 @@ fn blocked_consumers(input: &Input<'_>, name: &str, slots: &[String], findings: 
             input.scope
         ),
     };
-    findings.add(Status::Warning, Code::SlotBlocksConsumers, message).on(name).hint(hint);
+    findings.add(Severity::Warning, Code::SlotBlocksConsumers, message).on(name).hint(hint);
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::dcs_hint;
 use crate::dcs_kind::DcsKind;
-use crate::doctor::finding::{Code, Findings, Status};
+use crate::doctor::finding::{Code, Findings, Severity};
 use crate::doctor::observe::{DcsNode, DcsNodes, Observed};
 
 pub fn dcs(observed: &Observed, findings: &mut Findings) -> String {
@@ -13,7 +13,7 @@ pub fn dcs(observed: &Observed, findings: &mut Findings) -> String {
     // No node can be judged with an expired certificate.
     if let (Err(error), Some((file, at))) = (&observed.cluster, &observed.expired_here) {
         let message = format!("the DCS cannot be read: {} ({error})", super::hosts::expiry(file, *at));
-        findings.add(Status::Critical, Code::DcsUnreachable, message).hint(crate::tls_hint::RENEW);
+        findings.add(Severity::Critical, Code::DcsUnreachable, message).hint(crate::tls_hint::RENEW);
         return String::new();
     }
     if let Err(error) = &observed.cluster {
@@ -25,14 +25,14 @@ pub fn dcs(observed: &Observed, findings: &mut Findings) -> String {
                  {inspect}"
             ),
         };
-        findings.add(Status::Critical, Code::DcsUnreachable, format!("the DCS cannot be read: {error}")).hint(hint);
+        findings.add(Severity::Critical, Code::DcsUnreachable, format!("the DCS cannot be read: {error}")).hint(hint);
     }
     // An alarm may be the cause of the findings about single nodes, so it comes before them.
     for alarm in &dcs.alarms {
         match dcs.is_embedded() {
-            true => drop(findings.add(Status::Warning, Code::DcsAlarm, alarm)),
+            true => drop(findings.add(Severity::Warning, Code::DcsAlarm, alarm)),
             false => findings
-                .add(Status::Critical, Code::DcsAlarm, format!("etcd node {alarm}"))
+                .add(Severity::Critical, Code::DcsAlarm, format!("etcd node {alarm}"))
                 .hint("etcd refuses writes while an alarm is raised; remove the cause, then run etcdctl alarm disarm"),
         }
     }
@@ -55,7 +55,7 @@ pub fn dcs(observed: &Observed, findings: &mut Findings) -> String {
             false => node.remedy.unwrap_or("start that node or repair the network to it"),
         };
         let message = format!("DCS node {name}{}: {problem}; {count}", node.address);
-        let finding = findings.add(Status::Warning, Code::DcsNodeDown, message);
+        let finding = findings.add(Severity::Warning, Code::DcsNodeDown, message);
         finding.host.clone_from(&node.name);
         finding.hint(format!("{remedy}; see {inspect}"));
     }
@@ -65,7 +65,9 @@ pub fn dcs(observed: &Observed, findings: &mut Findings) -> String {
     let outdated: BTreeSet<_> = dcs.nodes.iter().filter_map(|node| node.version.as_ref().zip(node.fixed_in)).collect();
     for (version, fixed_in) in outdated {
         let message = format!("etcd {version} can revoke a live lease when its Raft leader stalls");
-        findings.add(Status::Warning, Code::EtcdOutdated, message).hint(format!("upgrade etcd to {fixed_in} or later"));
+        findings
+            .add(Severity::Warning, Code::EtcdOutdated, message)
+            .hint(format!("upgrade etcd to {fixed_in} or later"));
     }
     let versions: BTreeSet<_> = dcs.nodes.iter().filter_map(|node| node.version.as_deref()).collect();
     let title = dcs.kind.title();
@@ -93,8 +95,8 @@ fn redundancy(dcs: &DcsNodes, has_failsafe_mode: bool, findings: &mut Findings) 
     }
     if voters < 3 {
         let (status, effect) = match has_failsafe_mode {
-            true => (Status::Note, "stops failovers; failsafe_mode keeps the primary running"),
-            false => (Status::Warning, "makes the cluster read-only"),
+            true => (Severity::Note, "stops failovers; failsafe_mode keeps the primary running"),
+            false => (Severity::Warning, "makes the cluster read-only"),
         };
         let plural = if voters == 1 { "" } else { "s" };
         findings

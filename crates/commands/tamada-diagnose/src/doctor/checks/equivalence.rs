@@ -4,7 +4,7 @@ use tamada_model::{Equivalence, shell_word};
 use tamada_wire::equivalence::Difference;
 
 use super::{Input, OLDER_AGENT, facts};
-use crate::doctor::finding::{Code, Findings, Status};
+use crate::doctor::finding::{Code, Findings, Severity};
 
 const REINDEX: &str = "run REINDEX DATABASE name in each affected database on the primary, and then ALTER DATABASE name \
     REFRESH COLLATION VERSION, or for an affected collation ALTER COLLATION name REFRESH VERSION";
@@ -17,7 +17,7 @@ pub fn equivalence(input: &Input<'_>, findings: &mut Findings) -> String {
         let comparison = facts.equivalence.as_ref();
         if let Some(reason) = comparison.map_or(Some(OLDER_AGENT), |comparison| comparison.incomplete.as_deref()) {
             // The note is for a former result that still counts, and for what `pg_hba.conf` rules out.
-            let status = if comparison.is_some_and(|it| it.is_pending) { Status::Unknown } else { Status::Note };
+            let status = if comparison.is_some_and(|it| it.is_pending) { Severity::Unknown } else { Severity::Note };
             findings.add(status, Code::NotChecked, format!("not checked on {name}: {reason}")).on(name);
         }
         for difference in comparison.iter().flat_map(|comparison| &comparison.differences) {
@@ -27,8 +27,10 @@ pub fn equivalence(input: &Input<'_>, findings: &mut Findings) -> String {
             let text = &difference.text;
             let is_leaders = leader.is_some_and(|leader| leader.differences.iter().any(|other| other.text == *text));
             let (role, status) = match input.is_leader(name) {
-                true => ("the leader ", if code == Code::LocaleMissing { Status::Critical } else { Status::Warning }),
-                false => ("", Status::Warning),
+                true => {
+                    ("the leader ", if code == Code::LocaleMissing { Severity::Critical } else { Severity::Warning })
+                }
+                false => ("", Severity::Warning),
             };
             let effect = if code == Code::CollationDiffers { ", so its indexes on text can miss rows" } else { "" };
             let hint = format!("{}{}", cure(input, name, code, difference, is_leaders), affected(difference));

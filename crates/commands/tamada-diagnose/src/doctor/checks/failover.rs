@@ -10,7 +10,7 @@ use tamada_model::{
 use super::{Input, Limits};
 use crate::dcs_kind::DcsKind;
 use crate::doctor::DEFAULT_MAX_BACKUP_AGE;
-use crate::doctor::finding::{Code, Findings, Status};
+use crate::doctor::finding::{Code, Findings, Severity};
 use crate::doctor::observe::{ClusterFacts, DcsNode, DcsNodes, MemberFacts};
 
 /// Why there would be no failover, and what to do.
@@ -53,7 +53,7 @@ pub fn failover(input: &Input<'_>, findings: &mut Findings) -> String {
         },
         Err(Impossible { reason, hint, lost_host }) => {
             let message = format!("if {name} failed now, no member would be promoted: {reason}");
-            let finding = findings.add(Status::Warning, Code::FailoverImpossible, message);
+            let finding = findings.add(Severity::Warning, Code::FailoverImpossible, message);
             finding.host = lost_host;
             finding.hint(hint);
             String::new()
@@ -80,7 +80,7 @@ fn has_fast_failover(input: &Input<'_>, findings: &mut Findings) -> bool {
         Some(why) => (why.to_string(), format!("tamadactl why {scope}")),
     };
     let message = format!("fast_failover is not in force: {reason}");
-    findings.add(Status::Warning, Code::FastFailoverInactive, message).hint(hint);
+    findings.add(Severity::Warning, Code::FastFailoverInactive, message).hint(hint);
     false
 }
 

@@ -10,7 +10,7 @@ use tamada_wire::time::ZonedTime;
 
 use super::{Input, elapsed, host};
 use crate::disk_space;
-use crate::doctor::finding::{Code, Findings, Status};
+use crate::doctor::finding::{Code, Findings, Severity};
 use crate::doctor::observe::Diagnosed;
 use crate::tls_hint::RENEW;
 
@@ -35,7 +35,7 @@ pub fn clocks(input: &Input<'_>, findings: &mut Findings) -> String {
     {
         let message = format!("the clock of {ahead} is at least {:.1} s ahead of that of {behind}", least - most);
         let hint = "run NTP on every host; scheduled actions and recovery target times depend on the clocks";
-        findings.add(Status::Warning, Code::ClockSkew, message).hint(hint);
+        findings.add(Severity::Warning, Code::ClockSkew, message).hint(hint);
     }
     format!("no two members' clocks were found to differ by more than {MAX_SKEW_SECONDS} s")
 }
@@ -47,18 +47,21 @@ pub fn fencing(input: &Input<'_>, findings: &mut Findings) -> String {
         let has_watchdog = watchdog.as_ref().is_some_and(|watchdog| watchdog.problem.is_none());
         if guard == Some(GuardStatus::Failed.text()) {
             let message = format!("the guard of {name} could not be started");
-            findings.add(Status::Warning, Code::GuardFailed, message).on(name).hint("its agent's log has the reason");
+            findings.add(Severity::Warning, Code::GuardFailed, message).on(name).hint("its agent's log has the reason");
         } else if guard.is_none() && !has_watchdog {
             let message =
                 format!("{name} has neither guard nor watchdog: if its agent hangs, its primary stays writable");
-            findings.add(Status::Warning, Code::NoFencing, message).on(name).hint("remove guard.mode: off, and reload");
+            findings
+                .add(Severity::Warning, Code::NoFencing, message)
+                .on(name)
+                .hint("remove guard.mode: off, and reload");
         }
         if let Some(watchdog) = watchdog.as_ref().filter(|watchdog| watchdog.required)
             && let Some(problem) = &watchdog.problem
         {
             let message = format!("{name} cannot be leader: it cannot use the watchdog {}: {problem}", watchdog.device);
             let hint = "load a watchdog driver (modprobe softdog), and let the agent's user write to the device";
-            findings.add(Status::Warning, Code::WatchdogUnusable, message).on(name).hint(hint);
+            findings.add(Severity::Warning, Code::WatchdogUnusable, message).on(name).hint(hint);
         }
         without_watchdog.extend((!has_watchdog).then_some(name));
     }
@@ -78,7 +81,7 @@ pub fn disks(input: &Input<'_>, findings: &mut Findings) -> String {
                  version's package, would delete its data or configuration"
             );
             let hint = format!("on the host of {name}, run sudo tamada init migrate; PostgreSQL keeps running");
-            findings.add(Status::Critical, Code::DebianCluster, message).on(name).hint(hint);
+            findings.add(Severity::Critical, Code::DebianCluster, message).on(name).hint(hint);
         }
         host.set_aside.iter().for_each(|kept| set_aside(name, kept, findings));
         server.into_iter().for_each(|server| checkpoints(name, server, findings));
@@ -92,7 +95,7 @@ pub fn disks(input: &Input<'_>, findings: &mut Findings) -> String {
             };
             fullest = fullest.max(disk_space::percent(space.used_bytes, space.free_bytes));
             for shortage in disk_space::shortages(name, volume, server) {
-                let status = if shortage.is_critical { Status::Critical } else { Status::Warning };
+                let status = if shortage.is_critical { Severity::Critical } else { Severity::Warning };
                 let message = match volume.path.as_str() {
                     tamada_wire::diagnostics::HIDDEN_PATH => format!("a file system on {name} {}", shortage.text),
                     path => format!("the file system of {path} on {name} {}", shortage.text),
@@ -113,7 +116,7 @@ fn checkpoints(name: &str, server: &Server, findings: &mut Findings) {
     );
     let hint =
         format!("run CHECKPOINT on {name}; if that fails, PostgreSQL's log has the cause. Correct it before a restart");
-    findings.add(Status::Warning, Code::CheckpointOverdue, message).on(name).hint(hint);
+    findings.add(Severity::Warning, Code::CheckpointOverdue, message).on(name).hint(hint);
 }
 
 fn set_aside(name: &str, kept: &SetAside, findings: &mut Findings) {
@@ -128,7 +131,7 @@ fn set_aside(name: &str, kept: &SetAside, findings: &mut Findings) {
          when you no longer need it, remove {} on that host",
         directories.join(" and ")
     );
-    findings.add(Status::Note, Code::DataSetAside, message).on(name).hint(hint);
+    findings.add(Severity::Note, Code::DataSetAside, message).on(name).hint(hint);
 }
 
 pub fn expiry(file: &Path, at: Wall) -> String {
@@ -136,13 +139,13 @@ pub fn expiry(file: &Path, at: Wall) -> String {
 }
 
 pub fn expired_here(file: &Path, at: Wall, findings: &mut Findings) {
-    findings.add(Status::Critical, Code::CertificateExpiring, expiry(file, at)).hint(RENEW);
+    findings.add(Severity::Critical, Code::CertificateExpiring, expiry(file, at)).hint(RENEW);
 }
 
 pub fn certificates(input: &Input<'_>, findings: &mut Findings) -> String {
     for member in input.cluster.members.iter().filter(|member| member.unreachable_cause == Some(Cause::TlsExpired)) {
         let message = format!("the certificate of the REST API of {} has expired", member.name);
-        findings.add(Status::Critical, Code::CertificateExpiring, message).on(member.name.as_str()).hint(RENEW);
+        findings.add(Severity::Critical, Code::CertificateExpiring, message).on(member.name.as_str()).hint(RENEW);
     }
     let mut first: Option<Duration> = None;
     for (name, (host, now)) in input.each(findings, |member| Ok((host(member)?, member.facts.sent_at))) {
@@ -152,14 +155,14 @@ pub fn certificates(input: &Input<'_>, findings: &mut Findings) -> String {
                 Err(error) => {
                     let message = format!("{setting} of {name}: {error}");
                     let hint = "correct the path, or let the agent's user read the file";
-                    findings.add(Status::Warning, Code::CertificateUnreadable, message).on(name).hint(hint);
+                    findings.add(Severity::Warning, Code::CertificateUnreadable, message).on(name).hint(hint);
                     continue;
                 }
             };
             let left = elapsed(now, expires_at);
             first = Some(first.map_or(left, |first| first.min(left)));
             if left < CERTIFICATE_WARNING {
-                let status = if left < CERTIFICATE_CRITICAL { Status::Critical } else { Status::Warning };
+                let status = if left < CERTIFICATE_CRITICAL { Severity::Critical } else { Severity::Warning };
                 let when = if left.is_zero() {
                     "has expired".to_owned()
                 } else {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tamada_wire::diagnostics::{Login, Verdict};
 
 use super::{Input, hba_source, trials};
-use crate::doctor::finding::{Code, Findings, Status};
+use crate::doctor::finding::{Code, Findings, Severity};
 
 pub fn logins(input: &Input<'_>, findings: &mut Findings) -> String {
     let mut by_verdict: BTreeMap<Verdict, Vec<(&str, &Login)>> = BTreeMap::new();
@@ -47,7 +47,7 @@ pub fn logins(input: &Input<'_>, findings: &mut Findings) -> String {
             | Verdict::Failed => {
                 let message = format!("a member may not rejoin after a failover: {described}");
                 findings
-                    .add(Status::Warning, Code::LoginFails, message)
+                    .add(Severity::Warning, Code::LoginFails, message)
                     .on_members(&names)
                     .hint(cure(verdict, &purposes));
             }
@@ -61,7 +61,7 @@ pub fn logins(input: &Input<'_>, findings: &mut Findings) -> String {
         );
         findings.pass_if_empty(passed.clone());
         findings
-            .add(Status::Note, Code::LoginFails, message)
+            .add(Severity::Note, Code::LoginFails, message)
             .on_members(&by_peer)
             .hint("tamadactl password rotate superuser");
     }

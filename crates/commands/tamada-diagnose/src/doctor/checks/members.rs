@@ -1,12 +1,12 @@
 //! The checks of the members' states and of the network between them.
 
-use tamada_model::{Action, DataState, Duplicate, NoWayBack, PeerResponse, Severity, SynchronousMode, shell_word};
+use tamada_model::{Action, DataState, Duplicate, NoWayBack, PeerResponse, SynchronousMode, shell_word};
 use tamada_wire::rest::MemberWhy;
 use tamada_wire::time::ZonedTime;
 
 use super::admission::keeps_agent_out;
 use super::{Input, facts};
-use crate::doctor::finding::{Code, Findings, Status};
+use crate::doctor::finding::{Code, Findings, Severity};
 use crate::doctor::observe::MemberFacts;
 use crate::tls_hint;
 use crate::upgrade::interrupting;
@@ -15,17 +15,17 @@ pub fn states(input: &Input<'_>, findings: &mut Findings) -> String {
     let (scope, keys) = (input.scope, &input.cluster.keys);
     if keys.members.is_empty() {
         findings
-            .add(Status::Critical, Code::NoMembers, format!("the DCS lists no member of a cluster named {scope}"))
+            .add(Severity::Critical, Code::NoMembers, format!("the DCS lists no member of a cluster named {scope}"))
             .hint("check the cluster's name and namespace, and start the agents");
         return String::new();
     }
     super::upgrade::progress(input, findings);
     if let Some(pitr) = keys.active_pitr().map(|key| &key.value) {
         let message = format!("the point-in-time recovery of {} to {} has not finished", pitr.member, pitr.plan.target);
-        findings.add(Status::Critical, Code::Pitr, message).hint(format!("tamadactl why {scope}"));
+        findings.add(Severity::Critical, Code::Pitr, message).hint(format!("tamadactl why {scope}"));
     } else if keys.is_unlocked() {
         let message = "no member holds the leader lock";
-        findings.add(Status::Critical, Code::NoLeader, message).hint(format!("tamadactl why {scope}"));
+        findings.add(Severity::Critical, Code::NoLeader, message).hint(format!("tamadactl why {scope}"));
     }
     way_back(input, findings);
     for name in keys.members.keys().filter(|name| keys.data_state(name) == DataState::MissedUpgrade) {
@@ -36,12 +36,12 @@ pub fn states(input: &Input<'_>, findings: &mut Findings) -> String {
             shell_word(name.as_str()),
             input.caveat(Action::Reinit)
         );
-        findings.add(Status::Warning, Code::MissedUpgrade, message).on(name.as_str()).hint(hint);
+        findings.add(Severity::Warning, Code::MissedUpgrade, message).on(name.as_str()).hint(hint);
     }
     for (name, entry) in keys.lost_members() {
         let since = entry.lost_since.map(|at| format!(" since {}", ZonedTime::utc(at).format(super::hosts::DATE)));
         findings
-            .add(Status::Warning, Code::MemberAbsent, format!("{name} is absent{}", since.unwrap_or_default()))
+            .add(Severity::Warning, Code::MemberAbsent, format!("{name} is absent{}", since.unwrap_or_default()))
             .on(name.as_str())
             .hint(format!(
                 "start its agent, or if it is gone for good: tamadactl member remove {}{}",
@@ -53,13 +53,13 @@ pub fn states(input: &Input<'_>, findings: &mut Findings) -> String {
     let listed: Vec<_> = keys.lost_members().map(|(name, _)| name).chain(keys.removed_members()).collect();
     for slot in keys.absent_members().filter(|slot| !listed.iter().any(|name| name.slot_name() == *slot)) {
         findings
-            .add(Status::Warning, Code::MemberAbsent, format!("the member that used the slot {slot} has disappeared"))
+            .add(Severity::Warning, Code::MemberAbsent, format!("the member that used the slot {slot} has disappeared"))
             .hint("start its agent; if it was renamed or removed, this ends after member_slots_ttl");
     }
     let now = tamada_os::clock::now().wall;
     for refused in keys.duplicate_names(now) {
         findings
-            .add(Status::Warning, Code::DuplicateName, refused.describe(now))
+            .add(Severity::Warning, Code::DuplicateName, refused.describe(now))
             .on(refused.name.as_str())
             .hint(Duplicate::HINT);
     }
@@ -85,7 +85,7 @@ fn way_back(input: &Input<'_>, findings: &mut Findings) {
         let is_lost = |obstacle: &NoWayBack| !matches!(obstacle, NoWayBack::NoReserve | NoWayBack::BeingPromoted(_));
         if let Some(obstacle) = obstacle.filter(is_lost) {
             let message = format!("{command} would be refused: {obstacle}");
-            findings.add(Status::Warning, Code::WayBackLost, message).hint(obstacle.remedy());
+            findings.add(Severity::Warning, Code::WayBackLost, message).hint(obstacle.remedy());
         }
     }
 }
@@ -103,7 +103,7 @@ fn own_warning(input: &Input<'_>, member: &MemberFacts, findings: &mut Findings)
     }
     let cause = why.cause.as_ref().or(why.status.as_ref()).map(|cause| format!(": {cause}")).unwrap_or_default();
     findings
-        .add(Status::Warning, Code::NeedsAttention, format!("{name} reports {}{cause}", why.code.text()))
+        .add(Severity::Warning, Code::NeedsAttention, format!("{name} reports {}{cause}", why.code.text()))
         .on(name)
         .about(why.code.text())
         .hint(input.why(name));
@@ -112,10 +112,10 @@ fn own_warning(input: &Input<'_>, member: &MemberFacts, findings: &mut Findings)
 fn state(input: &Input<'_>, member: &MemberFacts, findings: &mut Findings) {
     let name = member.name.as_str();
     let is_leader = input.cluster.keys.leader_name() == Some(&member.name);
-    let status = if is_leader { Status::Critical } else { Status::Warning };
+    let status = if is_leader { Severity::Critical } else { Severity::Warning };
     let why = input.why(name);
     if let Some(step) = member.diagnostics.as_ref().ok().and_then(|diagnosed| diagnosed.facts.stalled_step.as_ref()) {
-        findings.add(Status::Warning, Code::StepStalled, format!("on {name}, {step}")).on(name).hint(why.clone());
+        findings.add(Severity::Warning, Code::StepStalled, format!("on {name}, {step}")).on(name).hint(why.clone());
     }
     match &member.status {
         PeerResponse::Unreachable { error } if input.is_host_lost(name) => {
@@ -155,13 +155,13 @@ fn state(input: &Input<'_>, member: &MemberFacts, findings: &mut Findings) {
         }
         PeerResponse::Answered(peer) if peer.in_recovery => standby(input, member, findings),
         PeerResponse::Answered(_) if !is_leader => findings
-            .add(Status::Critical, Code::OtherPrimary, format!("{name} runs as a primary without the leader lock"))
+            .add(Severity::Critical, Code::OtherPrimary, format!("{name} runs as a primary without the leader lock"))
             .on(name)
             .hint(format!("see {why} before you resume or restart anything: a demotion may discard its commits")),
         PeerResponse::Answered(_) => {
             if let Some(cause) = cause_of(Code::StandbyStalled, member).filter(|_| commits_wait(input, member)) {
                 let message = format!("commits wait on {name}: {cause}");
-                findings.add(Status::Critical, Code::NeedsAttention, message).on(name).hint(why);
+                findings.add(Severity::Critical, Code::NeedsAttention, message).on(name).hint(why);
             }
         }
     }
@@ -204,7 +204,7 @@ fn standby(input: &Input<'_>, member: &MemberFacts, findings: &mut Findings) {
     let should_stream = match (input.cluster.keys.leader_name(), &input.cluster.settings.standby_cluster) {
         (Some(leader), None) if *leader == member.name => {
             let message = format!("the leader {name} is in recovery, so the cluster accepts no writes");
-            return findings.add(Status::Critical, Code::LeaderInRecovery, message).on(name).hint(why);
+            return findings.add(Severity::Critical, Code::LeaderInRecovery, message).on(name).hint(why);
         }
         (Some(leader), Some(source)) if *leader == member.name => source.host.is_some(),
         (leader, _) => leader.is_some() && !member.key.tags.nostream(),
@@ -212,18 +212,18 @@ fn standby(input: &Input<'_>, member: &MemberFacts, findings: &mut Findings) {
     let replication = member.reported.replication_state.as_deref().or_else(|| state_on_upstream(input, member));
     if let Some(cause) = &member.reported.stuck {
         let message = format!("{name} cannot catch up by itself: {cause}");
-        findings.add(Status::Warning, Code::NotStreaming, message).on(name).hint(why);
+        findings.add(Severity::Warning, Code::NotStreaming, message).on(name).hint(why);
     } else if should_stream && replication != Some("streaming") {
         let state = replication.map(|state| format!(" ({state})")).unwrap_or_default();
         let message = format!("{name} does not stream WAL{state}");
-        findings.add(Status::Warning, Code::NotStreaming, message).on(name).hint(why);
+        findings.add(Severity::Warning, Code::NotStreaming, message).on(name).hint(why);
     }
     // A point-in-time recovery pauses at its target, and must not be resumed by hand.
     if member.reported.is_replay_paused && input.cluster.keys.active_pitr().is_none() {
         let hint =
             format!("unless PostgreSQL's log on {name} blames a parameter, run there: SELECT pg_wal_replay_resume()");
         findings
-            .add(Status::Warning, Code::ReplayPaused, format!("WAL replay is paused on {name}"))
+            .add(Severity::Warning, Code::ReplayPaused, format!("WAL replay is paused on {name}"))
             .on(name)
             .hint(hint);
     }
@@ -241,7 +241,7 @@ fn state_on_upstream<'a>(input: &Input<'a>, standby: &MemberFacts) -> Option<&'a
 pub fn pause(input: &Input<'_>, findings: &mut Findings) -> String {
     if input.cluster.settings.pause {
         let message = "the cluster is paused: there is no automatic failover, and PostgreSQL is not restarted";
-        findings.add(Status::Warning, Code::Paused, message).hint(input.pause_hint());
+        findings.add(Severity::Warning, Code::Paused, message).hint(input.pause_hint());
     }
     "the cluster is not paused".to_owned()
 }
@@ -251,7 +251,7 @@ pub fn network(input: &Input<'_>, findings: &mut Findings) -> String {
         if !facts.reads_dcs {
             let message = format!("{name} has not been able to read the DCS for longer than ttl");
             let hint = input.why(name);
-            findings.add(Status::Warning, Code::DcsUnreachableFromMember, message).on(name).hint(hint);
+            findings.add(Severity::Warning, Code::DcsUnreachableFromMember, message).on(name).hint(hint);
         }
         let members = input.cluster.members.iter().map(|member| member.name.as_str());
         for other in members.filter(|other| *other != name && !input.is_host_lost(other)) {
@@ -267,7 +267,7 @@ pub fn network(input: &Input<'_>, findings: &mut Findings) -> String {
                 let Some(error) = error else { continue };
                 let message = format!("{name} cannot reach {service} of {other}: {error}");
                 let hint = format!("check {section}.connect_address of {other}, and the firewall between the hosts");
-                findings.add(Status::Warning, Code::PeerUnreachable, message).on(name).hint(hint);
+                findings.add(Severity::Warning, Code::PeerUnreachable, message).on(name).hint(hint);
             }
         }
     }

@@ -1,20 +1,21 @@
 //! The settings of PostgreSQL, systemd and the DCS that the guarantees assume.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use tamada_model::SynchronousMode;
 use tamada_wire::diagnostics::{Preconditions, Server};
 
 use super::{Input, server};
-use crate::doctor::finding::{Code, Findings, Status};
+use crate::doctor::finding::{Code, Findings, Severity};
 use crate::doctor::observe::MemberFacts;
 
 const ETCD_WARNING_PERCENT: u8 = 80;
 
-/// Members with the same one share a finding. Notes come last.
+/// Members with the same one share a finding.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Unmet {
-    status: Status,
+    status: Severity,
     code: Code,
     setting: &'static str,
     message: String,
@@ -40,13 +41,15 @@ pub fn check(input: &Input<'_>, passed: &str, findings: &mut Findings) {
     }
     if let Some(percent) = etcd_percent.filter(|percent| *percent >= ETCD_WARNING_PERCENT) {
         let message = format!("etcd's database has {percent} % of its quota; beyond it, etcd refuses writes");
-        findings.add(Status::Warning, Code::DcsFilling, message).hint(
+        findings.add(Severity::Warning, Code::DcsFilling, message).hint(
             "run etcdctl compact REVISION, and etcdctl defrag for one node at a time; start etcd with \
              --auto-compaction-retention=1h, or raise --quota-backend-bytes",
         );
     }
-    for (Unmet { status, code, setting, message, hint }, names) in all {
-        if status == Status::Note {
+    let mut worst_first = Vec::from_iter(all);
+    worst_first.sort_by_key(|(unmet, _)| Reverse(unmet.status));
+    for (Unmet { status, code, setting, message, hint }, names) in worst_first {
+        if status == Severity::Note {
             findings.pass_if_empty(passed.to_owned());
         }
         let message = format!("on {}, {message}", names.join(", "));
@@ -62,7 +65,7 @@ fn services(facts: &Preconditions) -> Vec<Unmet> {
     let mut found = Vec::new();
     let mut add = |setting, message: &str, hint: &str| {
         let (message, hint) = (message.to_owned(), hint.to_owned());
-        found.push(Unmet { status: Status::Warning, code: Code::HostSettingUnsafe, setting, message, hint });
+        found.push(Unmet { status: Severity::Warning, code: Code::HostSettingUnsafe, setting, message, hint });
     };
     if facts.consul_leaves {
         add(
@@ -107,24 +110,24 @@ fn parameters(input: &Input<'_>, member: &MemberFacts, server: &Server, uses_pg_
         }
     };
     if value("fsync") == "off" {
-        add(Status::Note, "fsync", "a crash of the host can corrupt the data", "on", reloaded);
+        add(Severity::Note, "fsync", "a crash of the host can corrupt the data", "on", reloaded);
     }
     let no_rewind = "pg_rewind cannot bring a former primary back after a failover";
     if value("full_page_writes") == "off" {
         let (status, effect) = match uses_pg_rewind {
-            true => (Status::Warning, no_rewind),
-            false => (Status::Note, "a crash can corrupt the data, unless the file system writes pages atomically"),
+            true => (Severity::Warning, no_rewind),
+            false => (Severity::Note, "a crash can corrupt the data, unless the file system writes pages atomically"),
         };
         add(status, "full_page_writes", effect, "on", reloaded);
     }
     if uses_pg_rewind && value("wal_log_hints") == "off" && value("data_checksums") == "off" {
-        add(Status::Warning, "wal_log_hints", &format!("without data checksums {no_rewind}"), "on", &restarted);
+        add(Severity::Warning, "wal_log_hints", &format!("without data checksums {no_rewind}"), "on", &restarted);
     }
     if input.cluster.settings.synchronous_mode != SynchronousMode::Off
         && input.can_lead(member.name.as_str())
         && let level @ ("off" | "local" | "remote_write") = value("synchronous_commit")
     {
-        let status = if level == "remote_write" { Status::Note } else { Status::Warning };
+        let status = if level == "remote_write" { Severity::Note } else { Severity::Warning };
         add(status, "synchronous_commit", "a failover can lose commits despite synchronous mode", "on", reloaded);
     }
     let senders = member.reported.senders.iter().filter(|sender| !is_transient(&sender.application_name)).count();
@@ -133,7 +136,7 @@ fn parameters(input: &Input<'_>, member: &MemberFacts, server: &Server, uses_pg_
     {
         if value(setting).parse().is_ok_and(|limit: usize| used >= limit) {
             let effect = format!("no {what} is free for a clone or a returning member");
-            add(Status::Warning, setting, &effect, &(used * 2).to_string(), &restarted);
+            add(Severity::Warning, setting, &effect, &(used * 2).to_string(), &restarted);
         }
     }
     found

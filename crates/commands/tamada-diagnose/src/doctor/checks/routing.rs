@@ -12,7 +12,7 @@ use tamada_model::POSTGRES_PORT;
 use tamada_wire::diagnostics::{HbaRule, Routing};
 
 use super::{Input, facts};
-use crate::doctor::finding::{Code, Findings, Status};
+use crate::doctor::finding::{Code, Findings, Severity};
 
 pub fn routing(input: &Input<'_>, findings: &mut Findings) -> String {
     let members = input.each(findings, facts);
@@ -25,7 +25,7 @@ pub fn routing(input: &Input<'_>, findings: &mut Findings) -> String {
                 findings.not_checked_on(name, &problem.message);
                 continue;
             }
-            let status = if code == Code::VipDuplicate { Status::Critical } else { Status::Warning };
+            let status = if code == Code::VipDuplicate { Severity::Critical } else { Severity::Warning };
             findings.add(status, code, format!("{name}: {}", problem.message)).on(name).hint(&problem.hint);
         }
     }
@@ -83,7 +83,7 @@ fn report_default_ports(reports: &[(&str, &Routing)], findings: &mut Findings) {
     });
     for name in BTreeSet::from_iter(found.map(|pooler| &pooler.name)) {
         let message = format!("the pooler {name} {ON_DEFAULT_PORT}");
-        findings.add(Status::Note, Code::PoolerOnDefaultPort, message).about(name).hint(MOVE_HINT);
+        findings.add(Severity::Note, Code::PoolerOnDefaultPort, message).about(name).hint(MOVE_HINT);
     }
 }
 
@@ -110,7 +110,7 @@ fn report_open_rules(server: &str, rules: &[HbaRule], sources: &[Source<'_>], fi
             routers.join(", ")
         );
         let hint = "PostgreSQL sees the router's address, not the client's: use scram-sha-256 or cert for that address";
-        findings.add(Status::Warning, Code::RouterTrusted, message).on(server).hint(hint);
+        findings.add(Severity::Warning, Code::RouterTrusted, message).on(server).hint(hint);
     }
 }
 

@@ -6,7 +6,7 @@ use tamada_model::{Action, CrossSite, MemberName, PeerResponse, Site, Synchronou
 
 use super::Input;
 use super::failover::{Race, host_of, shares_host, winners};
-use crate::doctor::finding::{Code, Findings, Status};
+use crate::doctor::finding::{Code, Findings, Severity};
 use crate::doctor::observe::{ClusterFacts, DcsNode, MemberFacts};
 
 pub fn are_configured(cluster: &ClusterFacts) -> bool {
@@ -26,7 +26,7 @@ pub fn sites(input: &Input<'_>, findings: &mut Findings) -> String {
     }
     for MemberFacts { name, .. } in members.iter().filter(|member| member.key.site.is_none()) {
         findings
-            .add(Status::Warning, Code::SiteMissing, format!("{name} has no site"))
+            .add(Severity::Warning, Code::SiteMissing, format!("{name} has no site"))
             .on(name.as_str())
             .hint("set site in its file and reload it; as the leader, it would ignore synchronous_cross_site");
     }
@@ -37,7 +37,7 @@ pub fn sites(input: &Input<'_>, findings: &mut Findings) -> String {
             sites.iter().find(|other| *other > site && other.as_str().eq_ignore_ascii_case(site.as_str()))
         {
             findings
-                .add(Status::Warning, Code::SiteMisspelled, format!("{site} and {other} count as two sites"))
+                .add(Severity::Warning, Code::SiteMisspelled, format!("{site} and {other} count as two sites"))
                 .hint("if they are one, spell it the same everywhere");
         }
     }
@@ -53,7 +53,7 @@ pub fn sites(input: &Input<'_>, findings: &mut Findings) -> String {
     let settings = &input.cluster.settings;
     if settings.synchronous_cross_site == CrossSite::RemoteOnly && !settings.synchronous_mode_strict {
         findings
-            .add(Status::Note, Code::SiteLossLosesCommits, "commits are asynchronous while no remote standby streams")
+            .add(Severity::Note, Code::SiteLossLosesCommits, "commits are asynchronous while no remote standby streams")
             .hint("to block them, set synchronous_mode_strict; to use a local standby, set prefer_remote");
     }
     String::new()
@@ -63,7 +63,7 @@ fn ineffective_settings(input: &Input<'_>, findings: &mut Findings) {
     let ClusterFacts { settings, keys, .. } = input.cluster;
     let mut report = |message: &str| {
         findings
-            .add(Status::Warning, Code::SettingIgnored, message)
+            .add(Severity::Warning, Code::SettingIgnored, message)
             .hint(format!("tamadactl edit-config {}", input.scope));
     };
     match &settings.preferred_leader {
@@ -100,7 +100,7 @@ fn report_if_down(input: &Input<'_>, site: &Site, findings: &mut Findings) -> bo
         let databases = members.iter().map(|member| &member.name).chain(lost).map(MemberName::to_string);
         let names: BTreeSet<_> = databases.chain(voters.into_iter().map(voter_name)).collect();
         let message = format!("site {site} is down or cut off: no response from {}", Vec::from_iter(names).join(", "));
-        findings.add(Status::Warning, Code::SiteDown, message).hint(format!(
+        findings.add(Severity::Warning, Code::SiteDown, message).hint(format!(
             "check its power and its links; if it is lost for good, remove its members: tamadactl member remove{}",
             input.caveat(Action::RemoveMember)
         ));
@@ -121,7 +121,11 @@ fn dcs_majority(input: &Input<'_>, sites: &BTreeSet<&Site>, findings: &mut Findi
     for voter in voters.iter().filter(|voter| site_of(input, voter).is_none() && !is_members(*voter)) {
         let name = voter_name(voter);
         findings
-            .add(Status::Note, Code::SiteMissing, format!("the DCS voter {name} is assumed to have a site of its own"))
+            .add(
+                Severity::Note,
+                Code::SiteMissing,
+                format!("the DCS voter {name} is assumed to have a site of its own"),
+            )
             .hint(format!(
                 "tamadactl edit-config {} -s {}",
                 input.scope,
@@ -132,7 +136,7 @@ fn dcs_majority(input: &Input<'_>, sites: &BTreeSet<&Site>, findings: &mut Findi
         let left = voters.iter().filter(|voter| voter.problem.is_none() && site_of(input, voter) != Some(site)).count();
         if left <= total / 2 {
             let message = format!("if site {site} were lost, {left} of {total} DCS voters would be left: no majority");
-            findings.add(Status::Warning, Code::SiteLossStopsDcs, message).hint(majority_hint(input, site));
+            findings.add(Severity::Warning, Code::SiteLossStopsDcs, message).hint(majority_hint(input, site));
         }
     }
 }
@@ -186,7 +190,7 @@ fn writes(input: &Input<'_>, leader: &MemberFacts, site: &Site, findings: &mut F
                 false => "",
             };
             return findings
-                .add(Status::Warning, Code::SiteLossStopsWrites, message)
+                .add(Severity::Warning, Code::SiteLossStopsWrites, message)
                 .hint(format!("run a healthy replica in another site{setting}"));
         }
     };
@@ -199,13 +203,13 @@ fn writes(input: &Input<'_>, leader: &MemberFacts, site: &Site, findings: &mut F
     if is_synchronous && settings.synchronous_mode_strict && !primaries.into_iter().all(has_standby) {
         let message = format!("if site {site} were lost, commits would wait: no synchronous standby would be left");
         findings
-            .add(Status::Note, Code::SiteLossStopsWrites, message)
+            .add(Severity::Note, Code::SiteLossStopsWrites, message)
             .hint("to write again after that loss, relax synchronous_cross_site, or else turn strict mode off");
     }
     if !is_synchronous && is_lost(leader) && settings.standby_cluster.is_none() {
         let message = format!("if site {site} were lost, the last commits could be lost with it");
         findings
-            .add(Status::Note, Code::SiteLossLosesCommits, message)
+            .add(Severity::Note, Code::SiteLossLosesCommits, message)
             .hint("set synchronous_mode, with synchronous_cross_site: prefer_remote or remote_only");
     }
 }

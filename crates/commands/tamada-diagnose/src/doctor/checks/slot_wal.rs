@@ -5,7 +5,7 @@ use tamada_wire::diagnostics::{Server, Slot};
 
 use super::Input;
 use crate::disk_space::COMMAND;
-use crate::doctor::finding::{Code, Findings, Status};
+use crate::doctor::finding::{Code, Findings, Severity};
 
 pub fn check(input: &Input<'_>, member: &str, server: &Server, findings: &mut Findings) {
     for slot in &server.slots {
@@ -23,7 +23,7 @@ pub fn check(input: &Input<'_>, member: &str, server: &Server, findings: &mut Fi
         } else if !is_copy(input, name) {
             let message = format!("the slot {name} on {member} is unusable: WAL that it needs was removed");
             let hint = of_member(input, name).unwrap_or_else(|| how_to_drop(input, member, slot));
-            findings.add(Status::Warning, Code::SlotLost, message).on(member).about(name).hint(hint);
+            findings.add(Severity::Warning, Code::SlotLost, message).on(member).about(name).hint(hint);
         }
     }
     let is_absent = |name: &&String| input.is_leader(member) && server.slots.iter().all(|slot| slot.name != **name);
@@ -56,7 +56,7 @@ fn lost_logical(input: &Input<'_>, member: &str, name: &str, renewal: &str, find
             input.scope
         );
     }
-    findings.add(Status::Critical, Code::SlotLost, message).on(member).about(name).hint(hint);
+    findings.add(Severity::Critical, Code::SlotLost, message).on(member).about(name).hint(hint);
 }
 
 /// PostgreSQL gives up no slot whose WAL `wal_keep_size` retains.
@@ -100,7 +100,7 @@ fn retention(input: &Input<'_>, member: &str, server: &Server, slot: &Slot, find
         let drop = how_to_drop(input, member, slot);
         format!("repair its consumer{more_time}; or {drop}.{bound} On a host whose disk is full, first run: {COMMAND}")
     });
-    findings.add(Status::Warning, Code::SlotRetainsWal, message).on(member).about(&slot.name).hint(hint);
+    findings.add(Severity::Warning, Code::SlotRetainsWal, message).on(member).about(&slot.name).hint(hint);
 }
 
 /// The hint for a copy whose original retains little. That may be a new slot, which has just replaced a lost one.

@@ -3,26 +3,26 @@
 use tamada_wire::backup_tasks::BackupTasks;
 
 use super::Input;
-use crate::doctor::finding::{Code, Findings, Status};
+use crate::doctor::finding::{Code, Findings, Severity};
 
 pub fn ownership(input: &Input<'_>, tasks: &BackupTasks, findings: &mut Findings) {
     let has_stanza = input.cluster.keys.members.values().any(|member| member.supports_pitr);
     let Some(own) = tasks.ownership.as_ref().filter(|_| has_stanza) else { return };
     if let Some(conflict) = own.conflict() {
-        findings.add(Status::Critical, Code::StanzaConflict, conflict).hint(own.remedy(input.scope));
+        findings.add(Severity::Critical, Code::StanzaConflict, conflict).hint(own.remedy(input.scope));
     } else if let Some(error) = &own.owner_error {
         let message = format!("archiving waits until the stanza's owner is known: {error}");
-        findings.add(Status::Warning, Code::StanzaPending, message).hint("fix the cause; pg_wal grows until then");
+        findings.add(Severity::Warning, Code::StanzaPending, message).hint("fix the cause; pg_wal grows until then");
     } else if own.withheld {
         let message = "archiving waits to see whether another cluster still uses the stanza";
         let hint = "this takes about 90 s, and needs a repository that this cluster can write to";
-        findings.add(Status::Warning, Code::StanzaPending, message).hint(hint);
+        findings.add(Severity::Warning, Code::StanzaPending, message).hint(hint);
     }
     if let Some(error) = &own.record_error {
         let message = format!("the leader cannot store the cluster's settings in the backup repository: {error}");
         let hint =
             "fix the cause; until then a restore brings back older settings, and cannot see that this cluster runs";
-        findings.add(Status::Warning, Code::SettingsNotSaved, message).hint(hint);
+        findings.add(Severity::Warning, Code::SettingsNotSaved, message).hint(hint);
     }
 }
 
@@ -34,6 +34,6 @@ pub fn isolation(input: &Input<'_>, findings: &mut Findings) {
             input.scope,
             input.rolling_restart()
         );
-        findings.add(Status::Note, Code::Isolated, message).hint(hint);
+        findings.add(Severity::Note, Code::Isolated, message).hint(hint);
     }
 }

@@ -18,7 +18,7 @@ use tamada_wire::rest::MemberStatus;
 
 use super::*;
 use crate::dcs_kind::DcsKind;
-use crate::doctor::finding::{Code, Status};
+use crate::doctor::finding::{Code, Severity};
 use crate::doctor::observe::{DcsNode, Repository};
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
@@ -174,7 +174,7 @@ impl Case {
     }
 
     fn text(&self) -> String {
-        crate::doctor::text("main", Status::Warning, &self.outcomes())
+        crate::doctor::text("main", Severity::Warning, &self.outcomes())
     }
 
     fn outcomes(&self) -> Vec<Outcome> {
@@ -272,7 +272,7 @@ fn a_resume_is_not_advised_while_a_primary_lacks_the_lock() {
 #[test]
 fn a_check_that_lacks_facts_does_not_pass() {
     let passed = |case: &Case| -> Vec<&str> {
-        case.outcomes().iter().filter(|outcome| outcome.status == Status::Ok).map(|outcome| outcome.check).collect()
+        case.outcomes().iter().filter(|outcome| outcome.status == Severity::Ok).map(|outcome| outcome.check).collect()
     };
     let mut case = Case::healthy();
     case.cluster().settings.preferred_leader = Some("a".into());

@@ -3,7 +3,7 @@
 use tamada_model::FollowUp;
 
 use super::Input;
-use crate::doctor::finding::{Code, Findings, Status};
+use crate::doctor::finding::{Code, Findings, Severity};
 use crate::upgrade::{follow_ups, next_step, state, unfinished};
 
 pub fn progress(input: &Input<'_>, findings: &mut Findings) {
@@ -12,15 +12,15 @@ pub fn progress(input: &Input<'_>, findings: &mut Findings) {
     let (to, phase) = (upgrade.plan.to, upgrade.phase);
     let message = |what: &str| format!("the upgrade to PostgreSQL {to} {what}: {}", state(upgrade));
     let finding = match upgrade.held_reserve() {
-        _ if phase.interrupts_writes() => findings.add(Status::Critical, Code::Upgrade, message("has paused writes")),
+        _ if phase.interrupts_writes() => findings.add(Severity::Critical, Code::Upgrade, message("has paused writes")),
         Some(reserve) => {
             let message = format!(
                 "{reserve} is the reserve of the upgrade to PostgreSQL {to}: it stays stopped, and its slot retains WAL"
             );
-            findings.add(Status::Warning, Code::UpgradeReserve, message).on(reserve.as_str())
+            findings.add(Severity::Warning, Code::UpgradeReserve, message).on(reserve.as_str())
         }
-        None if phase.is_active() => findings.add(Status::Note, Code::Upgrade, message("is in progress")),
-        None => findings.add(Status::Warning, Code::Upgrade, message("is not finalized")),
+        None if phase.is_active() => findings.add(Severity::Note, Code::Upgrade, message("is in progress")),
+        None => findings.add(Severity::Warning, Code::Upgrade, message("is not finalized")),
     };
     finding.hint = next_step(&input.cluster.keys, upgrade, &format!("tamadactl upgrade {}", input.scope));
 }
@@ -29,10 +29,10 @@ fn left_to_do(input: &Input<'_>, findings: &mut Findings) {
     let Some(key) = &input.cluster.keys.upgrade else { return };
     for (step, left, hint) in follow_ups(&key.value, &format!("tamadactl upgrade {}", input.scope)) {
         let (status, code) = match step {
-            FollowUp::Statistics => (Status::Warning, Code::UpgradeStatistics),
-            FollowUp::ExtensionUpdates => (Status::Warning, Code::UpgradeExtensions),
-            FollowUp::OldExtensions => (Status::Note, Code::UpgradeExtensions),
-            FollowUp::Rebuilds => (Status::Warning, Code::UpgradeRebuild),
+            FollowUp::Statistics => (Severity::Warning, Code::UpgradeStatistics),
+            FollowUp::ExtensionUpdates => (Severity::Warning, Code::UpgradeExtensions),
+            FollowUp::OldExtensions => (Severity::Note, Code::UpgradeExtensions),
+            FollowUp::Rebuilds => (Severity::Warning, Code::UpgradeRebuild),
         };
         findings.add(status, code, format!("after the major upgrade, {left}")).hint(hint);
     }

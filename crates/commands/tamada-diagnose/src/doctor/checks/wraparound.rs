@@ -3,7 +3,7 @@
 use tamada_wire::integrity::{DEFAULT_FREEZE_AGE, Holder, HolderKind, IdSpace, OldTable, Wraparound};
 
 use super::{Input, OLDER_AGENT, server};
-use crate::doctor::finding::{Code, Findings, Status};
+use crate::doctor::finding::{Code, Findings, Severity};
 use crate::doctor::observe::{Diagnosed, MemberFacts};
 
 /// A truncation needs a transaction ID, as do `FULL` and `ANALYZE`.
@@ -34,7 +34,7 @@ pub fn wraparound(input: &Input<'_>, findings: &mut Findings) -> String {
     let old: Vec<_> = holders().filter(|it| it.age > space.vacuum_at.min(DEFAULT_FREEZE_AGE)).collect();
     // Even the forced vacuum cannot succeed. With a lowered setting, that is still far from a danger.
     let blocked = old.first().filter(|it| it.age > space.vacuum_at);
-    let blocked = blocked.map(|it| if it.age > DEFAULT_FREEZE_AGE { Status::Warning } else { Status::Note });
+    let blocked = blocked.map(|it| if it.age > DEFAULT_FREEZE_AGE { Severity::Warning } else { Severity::Note });
     if let Some(status) = status(space).or(blocked) {
         let (message, hint) = describe(input, "transaction IDs", space, &old, VACUUM);
         findings.add(status, Code::XidWraparound, message).hint(hint);
@@ -53,8 +53,8 @@ pub fn wraparound(input: &Input<'_>, findings: &mut Findings) -> String {
     )
 }
 
-fn status(space: &IdSpace) -> Option<Status> {
-    space.is_overdue().then(|| if space.is_critical() { Status::Critical } else { Status::Warning })
+fn status(space: &IdSpace) -> Option<Severity> {
+    space.is_overdue().then(|| if space.is_critical() { Severity::Critical } else { Severity::Warning })
 }
 
 fn percent(space: &IdSpace) -> u64 {

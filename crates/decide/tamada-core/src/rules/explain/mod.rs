@@ -58,7 +58,9 @@ pub fn diagnose(reason: &Reason, view: &View<'_>) -> Option<Diagnosis> {
             .or_else(|| standstill::not_replaying(view))
             .or_else(|| switchback::pending(code, view)),
         Severity::Info => postgres::retried_failure(view),
-        Severity::Warning | Severity::Fatal => None,
+        Severity::Warning | Severity::Critical | Severity::Fatal => None,
+        // Only a finding of `doctor` has one of these.
+        Severity::Ignored | Severity::Note | Severity::Unknown => None,
     };
     let (code, text) = match hidden_problem {
         Some((code, text)) => (code, Some(text)),

@@ -1,7 +1,7 @@
 //! Findings of `doctor`, silences, and conditions that recur.
 
-use tamada_diagnose::doctor::{Outcome, Status};
-use tamada_model::{Code, Escalation};
+use tamada_diagnose::doctor::Outcome;
+use tamada_model::{Code, Escalation, Severity};
 
 use super::super::findings::{Checkup, Tracker};
 use super::*;
@@ -14,11 +14,11 @@ impl Watcher {
         let check = |result| {
             self.seconds += 15;
             let (status, code) = match result {
-                'w' => (Status::Warning, code),
-                'c' => (Status::Critical, code),
-                'd' => (Status::Warning, Code::PostgresNotRunning),
-                '?' => (Status::Unknown, Code::NotChecked),
-                _ => (Status::Note, code),
+                'w' => (Severity::Warning, code),
+                'c' => (Severity::Critical, code),
+                'd' => (Severity::Warning, Code::PostgresNotRunning),
+                '?' => (Severity::Unknown, Code::NotChecked),
+                _ => (Severity::Note, code),
             };
             let (members, message) = (vec!["a".to_owned()], "text".to_owned());
             let outcome = Outcome {
@@ -38,7 +38,8 @@ impl Watcher {
             let events: Vec<_> = events.into_iter().map(|event| quiet::apply(&self.list, event)).collect();
             self.list = self.list.merged(&events);
             let sent = events.iter().find(|event| !event.silenced);
-            sent.map_or('.', |event| ['e', 'w', 'c'][event.severity() as usize])
+            let index = |event: &Event| Severity::OF_EVENTS.iter().position(|it| *it == event.severity()).unwrap();
+            sent.map_or('.', |event| ['e', 'w', 'c'][index(event)])
         };
         results.chars().map(check).collect()
     }

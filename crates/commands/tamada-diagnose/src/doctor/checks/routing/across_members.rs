@@ -4,7 +4,7 @@
 use tamada_model::PeerResponse;
 
 use crate::doctor::checks::Input;
-use crate::doctor::finding::{Code, Findings, Status};
+use crate::doctor::finding::{Code, Findings, Severity};
 use crate::doctor::observe::MemberFacts;
 use crate::vip::{PrimaryAddresses, missing_hint};
 
@@ -22,7 +22,7 @@ pub fn compare(input: &Input<'_>, findings: &mut Findings) -> String {
             let Some(cause) = addresses.not_configured(&member.name, ip) else { continue };
             let message = format!("{name} does not take the virtual IP {ip} as the leader: {cause}");
             let hint = format!("add it to {} on {name} and reload, or tag {name} nofailover", addresses.key(ip));
-            findings.add(Status::Warning, Code::VipNotConfigured, message).on(name).hint(hint);
+            findings.add(Severity::Warning, Code::VipNotConfigured, message).on(name).hint(hint);
         }
         if !with_pgbouncer.is_empty() && !has_pgbouncer(member) {
             let others = with_pgbouncer.join(", ");
@@ -30,7 +30,7 @@ pub fn compare(input: &Input<'_>, findings: &mut Findings) -> String {
                 "{name} does not pause PgBouncer as the leader: there is a pgbouncer section on {others}, but not on {name}"
             );
             let hint = format!("copy the section to {name}, and reload");
-            findings.add(Status::Warning, Code::PgBouncerNotConfigured, message).on(name).hint(hint);
+            findings.add(Severity::Warning, Code::PgBouncerNotConfigured, message).on(name).hint(hint);
         }
     }
     locate(input, &addresses, findings);
@@ -60,7 +60,7 @@ fn locate(input: &Input<'_>, addresses: &PrimaryAddresses, findings: &mut Findin
             let leadership = leader.map_or("no leader is running".to_owned(), |name| format!("the leader is {name}"));
             let message = format!("the virtual IP {ip} is on {hosts} at once; {leadership}");
             let hint = "clients may reach the wrong server; the agents' logs say why the address is not removed";
-            findings.add(Status::Critical, Code::VipDuplicate, message).hint(hint);
+            findings.add(Severity::Critical, Code::VipDuplicate, message).hint(hint);
         } else if let Some(leader) = leader
             && let Some(cause) = addresses.missing_on(leader, ip)
         {
@@ -77,7 +77,7 @@ fn locate(input: &Input<'_>, addresses: &PrimaryAddresses, findings: &mut Findin
                 None => ("have", missing_hint(&input.cluster.keys, input.scope, leader.as_str())),
             };
             let message = format!("the leader {leader} does not {verb} the virtual IP {ip}{elsewhere}: {cause}");
-            findings.add(Status::Critical, Code::VipMissing, message).on(leader.as_str()).hint(hint);
+            findings.add(Severity::Critical, Code::VipMissing, message).on(leader.as_str()).hint(hint);
         }
     }
 }

@@ -6,7 +6,7 @@ use tamada_wire::diagnostics::Diagnostics;
 use tamada_wire::hba::RouterBypass;
 
 use crate::doctor::checks::OLDER_AGENT;
-use crate::doctor::finding::{Code, Findings, Status};
+use crate::doctor::finding::{Code, Findings, Severity};
 
 pub const BYPASS_HINT: &str =
     "PostgreSQL sees the router's address, not the client's: restrict the router's ports with a firewall";
@@ -49,8 +49,8 @@ pub fn report(members: &[(&str, &Diagnostics)], passed: &str, findings: &mut Fin
     }
     for found in bypassed {
         let (status, code) = match found.bypass.rejects {
-            true => (Status::Warning, Code::RouterBypassesReject),
-            false => (Status::Note, Code::RouterWidensRule),
+            true => (Severity::Warning, Code::RouterBypassesReject),
+            false => (Severity::Note, Code::RouterWidensRule),
         };
         findings.add(status, code, found.message()).on_members(&found.members).hint(BYPASS_HINT);
     }

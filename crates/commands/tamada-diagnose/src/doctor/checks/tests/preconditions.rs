@@ -37,3 +37,12 @@ fn systemd_must_leave_postgresql_alone() {
     assert_eq!(with(json!({"kill_mode": "mixed", "removes_ipc": true})), ["warning host-setting-unsafe"; 2]);
     assert_eq!(with(json!({"unread": ["systemd's settings"]})), ["note not-checked"]);
 }
+
+#[test]
+fn a_note_comes_after_the_warnings() {
+    let found = findings(|case| {
+        case.server(0).parameters = [("fsync".to_owned(), "off".to_owned())].into();
+        case.diagnosed(0).facts.preconditions = Some(Preconditions { removes_ipc: true, ..Default::default() });
+    });
+    assert_eq!(found, ["warning host-setting-unsafe", "note parameter-unsafe"]);
+}

@@ -79,7 +79,7 @@ fn a_site_is_down_if_none_of_its_members_and_voters_responds() {
     assert!(case.message("sites").starts_with("site z is down or cut off: no response from c"));
     let mut outcomes = case.outcomes();
     outcomes.sort_by_key(Outcome::order);
-    assert_eq!(outcomes.iter().find(|outcome| outcome.status == Status::Warning).unwrap().code, Some(Code::SiteDown));
+    assert_eq!(outcomes.iter().find(|outcome| outcome.status == Severity::Warning).unwrap().code, Some(Code::SiteDown));
 }
 
 #[test]
