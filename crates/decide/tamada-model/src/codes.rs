@@ -26,8 +26,12 @@ pub enum Escalation {
     Settled,
     /// Like `Lasting`, but as `restricted-finding`, because the code alone would help an attacker.
     Unnamed,
-    /// The agents detect it sooner than by running `doctor`, and record this event.
+    /// The agents record this event, which has the code's text, sooner than a run of `doctor` could. The finding itself
+    /// is never recorded.
     Event(EventKind),
+    /// The agents record this event sooner, but not for every cause of the finding. So the finding is recorded under
+    /// its own code if it has lasted long without that event.
+    Fallback(EventKind),
 }
 
 macro_rules! codes {
@@ -76,6 +80,17 @@ impl Code {
     /// `None` for a code of a later release.
     pub fn parse(text: &str) -> Option<Self> {
         Self::ALL.iter().copied().find(|code| code.text() == text)
+    }
+
+    /// The kind of event that usually tells of this finding.
+    pub fn event(self) -> EventKind {
+        match self.escalation() {
+            Some(Escalation::Event(kind) | Escalation::Fallback(kind)) => kind,
+            Some(Escalation::Unnamed) => EventKind::Finding(Self::RestrictedFinding),
+            Some(Escalation::Note | Escalation::AtOnce | Escalation::Lasting | Escalation::Settled) | None => {
+                EventKind::Finding(self)
+            }
+        }
     }
 
     /// The codes of `doctor`.
@@ -153,14 +168,14 @@ codes! {
     PrePromoteFailed "pre-promote-failed" why(Warning),
     Paused "paused" why(Warning) doctor(Lasting),
 
-    DcsUnreachable "dcs-unreachable" why(Warning) doctor(Event(EventKind::DcsLost)),
+    DcsUnreachable "dcs-unreachable" why(Warning) doctor(Fallback(EventKind::DcsLost)),
     FailsafeLeading "failsafe-leading" why(Warning),
     LockLost "lock-lost" why(Warning),
     SwitchoverAbandoned "switchover-abandoned" why(Warning),
 
     StartFailed "start-failed" why(Warning),
     StartTimedOut "start-timed-out" why(Warning),
-    Stalled "stalled" why(Warning) doctor(Event(EventKind::Stall)),
+    Stalled "stalled" why(Warning) doctor(Fallback(EventKind::Stall)),
     PostgresUnresponsive "postgres-unresponsive" why(Warning),
     JobFailed "job-failed" why(Warning),
     StepStalled "step-stalled" why(Warning) doctor(Lasting),
@@ -174,26 +189,26 @@ codes! {
     WalRemoved "wal-removed" why(Warning),
     RewindInterrupted "rewind-interrupted" why(Warning),
 
-    Pitr "pitr" why(Info) doctor(Event(EventKind::RecoveryStarted)),
+    Pitr "pitr" why(Info) doctor(Fallback(EventKind::RecoveryStarted)),
     PitrWaiting "pitr-waiting" why(Warning),
     PitrAtTarget "pitr-at-target" why(Warning),
     PitrFailed "pitr-failed" why(Warning),
     UnfinishedRestore "unfinished-restore" why(Warning),
     PredatesPitr "predates-pitr" why(Warning),
 
-    Upgrade "upgrade" why(Info) doctor(Event(EventKind::UpgradeStarted)),
+    Upgrade "upgrade" why(Info) doctor(Fallback(EventKind::UpgradeStarted)),
     UpgradeReserve "upgrade-reserve" why(Info) doctor(Lasting),
     UpgradeBlocked "upgrade-blocked" why(Warning),
     MissedUpgrade "missed-upgrade" why(Warning) doctor(Lasting),
 
     AgentStalled "agent-stalled" why(Warning),
     AgentUnreachable "agent-unreachable" why(Warning) doctor(Settled),
-    MemberAbsent "member-absent" why(Warning) doctor(Event(EventKind::MemberLost)),
+    MemberAbsent "member-absent" why(Warning) doctor(Fallback(EventKind::MemberLost)),
     DuplicateName "duplicate-name" why(Warning) doctor(Lasting),
-    NoMembers "no-members" why(Warning) doctor(Event(EventKind::DatabasesLost)),
+    NoMembers "no-members" why(Warning) doctor(Fallback(EventKind::DatabasesLost)),
     NoDiagnosis "no-diagnosis" why(Warning),
 
-    DcsNodeDown "dcs-node-down" doctor(Event(EventKind::DcsNodeLost)),
+    DcsNodeDown "dcs-node-down" doctor(Fallback(EventKind::DcsNodeLost)),
     DcsNotRedundant "dcs-not-redundant" doctor(Lasting),
     DcsAlarm "dcs-alarm" doctor(Lasting),
     EtcdOutdated "etcd-outdated" doctor(Lasting),
@@ -217,7 +232,7 @@ codes! {
     SiteMissing "site-missing" doctor(Lasting),
     SiteMisspelled "site-misspelled" doctor(Lasting),
     PeerUnreachable "peer-unreachable" doctor(Settled),
-    DcsUnreachableFromMember "dcs-unreachable-from-member" doctor(Event(EventKind::DcsLost)),
+    DcsUnreachableFromMember "dcs-unreachable-from-member" doctor(Fallback(EventKind::DcsLost)),
     LoginFails "login-fails" doctor(Settled),
     LoginsWait "logins-wait" doctor(Lasting),
     ConnectionsExhausted "connections-exhausted" doctor(Lasting),

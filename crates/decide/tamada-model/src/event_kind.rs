@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use crate::{Code, Escalation, Severity};
+use crate::{Code, Severity};
 
 const ENDED: &str = "-ended";
 
@@ -67,12 +67,7 @@ impl EventKind {
     /// One kind for each condition: `stall` also for the finding `stalled`.
     #[must_use]
     pub fn canonical(self) -> Self {
-        let Self::Finding(code) = self else { return self };
-        match code.escalation() {
-            Some(Escalation::Event(kind)) => kind,
-            Some(Escalation::Unnamed) => Self::Finding(Code::RestrictedFinding),
-            Some(Escalation::Note | Escalation::AtOnce | Escalation::Lasting | Escalation::Settled) | None => self,
-        }
+        if let Self::Finding(code) = self { code.event() } else { self }
     }
 }
 

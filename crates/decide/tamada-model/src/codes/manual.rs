@@ -48,7 +48,7 @@ fn each_code_of_doctor_has_a_row_that_names_its_event() {
             Escalation::Lasting => "if it lasts".to_owned(),
             Escalation::Unnamed => quoted(Some(EventKind::Finding(Code::RestrictedFinding))),
             Escalation::Settled => "once settled".to_owned(),
-            Escalation::Event(kind) => quoted(Some(kind)),
+            Escalation::Event(kind) | Escalation::Fallback(kind) => quoted(Some(kind)),
         };
         let cells = rows.remove(code.text()).unwrap_or_else(|| panic!("docs/operate/doctor.md lacks {code}"));
         assert_eq!(cells[2], event, "{code}");
@@ -69,6 +69,15 @@ fn each_event_has_a_row_or_ends_one() {
         }
     }
     assert_eq!(rows, BTreeMap::new(), "these kinds do not exist");
+}
+
+#[test]
+fn a_finding_that_shares_its_text_with_an_event_is_left_to_that_event() {
+    for code in Code::findings() {
+        let namesake = KINDS.iter().copied().find(|kind| kind.to_string() == code.text());
+        let declared = if let Some(Escalation::Event(kind)) = code.escalation() { Some(kind) } else { None };
+        assert_eq!(declared, namesake, "{code}");
+    }
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Turns the findings of `doctor` into events and their ends. The row of a code says how it is watched.
+//! Turns the findings of `doctor` into events and their ends. The row of a code has its [`Escalation`].
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -109,7 +109,8 @@ struct Compared<'a> {
 fn compare<'a>(input: &Input<'a>, checkup: &'a Checkup<'_>) -> BTreeMap<Condition, Compared<'a>> {
     let mut all = BTreeMap::<_, Compared<'_>>::new();
     for outcome in checkup.outcomes.iter().filter(|outcome| outcome.verdict() != Severity::Ok) {
-        let Some(code) = outcome.code else { continue };
+        let is_recorded_here = |code: &Code| !matches!(code.escalation(), Some(Escalation::Event(_)));
+        let Some(code) = outcome.code.filter(is_recorded_here) else { continue };
         let members = outcome.members.iter().cloned().map(Some);
         for member in members.chain(outcome.members.is_empty().then_some(None)) {
             let found = &mut all.entry(Condition { code, member, object: outcome.object.clone() }).or_default().found;
@@ -134,20 +135,20 @@ fn delay(
     to: Option<Severity>,
     open: Option<&Event>,
 ) -> Option<Duration> {
-    let (keys, watch) = (checkup.keys, condition.code.escalation().unwrap_or(Escalation::Lasting));
-    if watch == Escalation::Settled && is_part_of_an_operation(keys, condition) {
+    let (keys, escalation) = (checkup.keys, condition.code.escalation().unwrap_or(Escalation::Lasting));
+    if escalation == Escalation::Settled && is_part_of_an_operation(keys, condition) {
         return None;
     }
     let waits = match (to, open) {
         (None, Some(open)) if !was_checked(input, checkup, open) => return None,
         (None, Some(open)) => quiet::recurs(input.list, open),
         (Some(to), Some(open)) => to < open.severity(),
-        (_, None) if is_reported_otherwise(input, checkup, condition, watch) => return None,
-        // The other event comes first, if its narrower rule applies.
-        (_, None) => matches!(watch, Escalation::Event(_)),
+        (_, None) if is_excused(checkup, condition) => return None,
+        (_, None) if input.list.open().any(|open| escalation == Escalation::Fallback(open.kind)) => return None,
+        (_, None) => matches!(escalation, Escalation::Fallback(_)),
     };
     let is_changing = keys.running_leader().is_none() || keys.members.values().any(|member| is_busy(member));
-    Some(if waits || watch == Escalation::Settled && is_changing { MAINTENANCE } else { Duration::ZERO })
+    Some(if waits || escalation == Escalation::Settled && is_changing { MAINTENANCE } else { Duration::ZERO })
 }
 
 /// A recovery, an upgrade, a clone and a backup may take hours, and report their own failures.
@@ -182,10 +183,8 @@ fn is_down(outcome: &Outcome) -> bool {
     matches!(outcome.code, Some(Code::AgentUnreachable | Code::PostgresNotRunning | Code::Stalled | Code::NoLeader))
 }
 
-fn is_reported_otherwise(input: &Input<'_>, checkup: &Checkup<'_>, condition: &Condition, watch: Escalation) -> bool {
-    if let Escalation::Event(kind) = watch {
-        return Kind::parse(condition.code.text()) == Some(kind) || input.list.open().any(|event| event.kind == kind);
-    }
+/// Whether a check was not made for a reason that has its own event, or needs none.
+fn is_excused(checkup: &Checkup<'_>, condition: &Condition) -> bool {
     let explains = |outcome: &Outcome| {
         (is_down(outcome)
             || matches!(outcome.code, Some(Code::MemberAbsent | Code::LoginsWait | Code::ConnectionsExhausted)))

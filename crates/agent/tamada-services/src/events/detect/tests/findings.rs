@@ -69,6 +69,15 @@ fn every_warning_gets_an_event_and_an_end() {
 }
 
 #[test]
+fn a_fallback_is_sent_late_and_only_without_its_event() {
+    let warnings = "w".repeat(50);
+    assert_eq!(sent(Code::MemberAbsent, "a b", &warnings).find('w'), Some(42));
+    let mut b = Watcher::new();
+    assert_eq!(b.sees(20, cluster("a", "a", &[])), "member-lost");
+    assert_eq!(b.checks(Code::MemberAbsent, "b", &warnings).find('w'), None);
+}
+
+#[test]
 fn a_finding_is_confirmed_and_ends_only_with_evidence() {
     for (results, expected) in [
         ("www....", "..w...e"),
