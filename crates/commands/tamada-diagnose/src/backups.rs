@@ -1,10 +1,11 @@
-//! The sentences about backup tasks, which `tamadactl`, `doctor`, the dashboard and the events share.
+//! The rules and sentences about backup tasks, which `tamadactl`, `doctor`, the dashboard and the events share.
 
 use std::time::Duration;
 
-use tamada_model::{Code, Wall, rough_duration};
+use tamada_model::{Cluster, Code, Wall, rough_duration};
 use tamada_wire::backup_tasks::{BackupTasks, Outcome, Task};
-use tamada_wire::events::{Kind, one_line};
+use tamada_wire::events::one_line;
+use tamada_wire::stanza::Ownership;
 use tamada_wire::time::ZonedTime;
 
 pub const EXPIRY_WAITS: &str =
@@ -28,14 +29,14 @@ impl Problem {
             [self as usize]
     }
 
-    /// The event, and the text of the one that ends it.
-    pub fn event(self) -> (Kind, &'static str) {
+    /// The text of the event that ends it.
+    pub fn end_text(self) -> &'static str {
         match self {
-            Self::NotRestorable => (Kind::NotRestorable, "the newest archived commit can be restored again"),
-            Self::Foreign => (Kind::ForeignHistory, "the stanza has only this cluster's history now"),
-            Self::Damaged => (Kind::BackupDamaged, "the newest backup can be restored, and has no damaged pages"),
-            Self::Filling => (Kind::RepositoryFilling, "the repository has room again, or old backups expire"),
-            Self::ExpiryHeld => (Kind::ExpiryHeld, "old backups may expire again"),
+            Self::NotRestorable => "the newest archived commit can be restored again",
+            Self::Foreign => "the stanza has only this cluster's history now",
+            Self::Damaged => "the newest backup can be restored, and has no damaged pages",
+            Self::Filling => "the repository has room again, or old backups expire",
+            Self::ExpiryHeld => "old backups may expire again",
         }
     }
 
@@ -96,6 +97,15 @@ pub fn duration(outcome: &Outcome) -> String {
 pub fn last_restored(tasks: &BackupTasks) -> Option<String> {
     let last = tasks[Task::Verify].last_success.as_ref()?;
     Some(format!("last restored on {}, in {}", minute(last.ended_at), duration(last)))
+}
+
+/// The cluster's claim on its stanza, unless no member has a stanza any more.
+pub fn ownership<'a>(keys: &Cluster, tasks: &'a BackupTasks) -> Option<&'a Ownership> {
+    tasks.ownership.as_ref().filter(|_| keys.members.values().any(|member| member.supports_pitr))
+}
+
+pub fn failure_code(task: Task) -> Code {
+    if task == Task::Verify { Code::VerificationFails } else { Code::BackupFails }
 }
 
 pub fn failure(tasks: &BackupTasks, task: Task) -> Option<String> {

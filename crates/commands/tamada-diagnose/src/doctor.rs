@@ -16,8 +16,8 @@ use tamada_model::Severity;
 
 pub use causes::{Entry, entries};
 pub use checks::{
-    BYPASS_HINT, Bypassed, CERTIFICATE_CRITICAL, CERTIFICATE_WARNING, Limits, MAX_ARCHIVE_DELAY, overdue_archiving,
-    run as check,
+    BYPASS_HINT, Bypassed, CERTIFICATE_CRITICAL, CERTIFICATE_WARNING, Limits, MAX_ARCHIVE_DELAY, expiring_certificate,
+    overdue_archiving, run as check,
 };
 pub use finding::{Code, Outcome};
 pub(crate) use observe::dcs_nodes;

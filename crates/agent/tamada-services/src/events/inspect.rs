@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_diagnose::doctor::{CERTIFICATE_WARNING, elapsed, overdue_archiving, redundancy};
+use tamada_diagnose::doctor::{elapsed, expiring_certificate, overdue_archiving, redundancy};
 use tamada_model::{Cluster, Mono};
 use tamada_os::clock;
 use tamada_postgres::Upkeep;
@@ -66,7 +66,7 @@ async fn certificate(shared: &Shared) -> Option<Check> {
     let has_all_files = of_postgres.is_some();
     let all = spawn_blocking(move || certificates(&layers.checked, of_postgres.unwrap_or_default())).await.ok()?;
     let first = all.iter().filter_map(|file| Some((*file.expires_at.as_ref().ok()?, &file.setting))).min();
-    match first.filter(|(at, _)| at.seconds_from(clock::now().wall) < CERTIFICATE_WARNING.as_secs_f64()) {
+    match first.filter(|(at, _)| expiring_certificate(elapsed(clock::now().wall, *at)).is_some()) {
         Some((at, setting)) => {
             let (name, at) = (&shared.name, ZonedTime::utc(at).format("%Y-%m-%d %H:%M"));
             Some(Check::Failed(format!("the certificate in {setting} of {name} is valid only until {at} UTC")))

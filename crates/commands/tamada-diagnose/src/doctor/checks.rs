@@ -36,7 +36,7 @@ use crate::Unfenced;
 
 pub use data::{MAX_ARCHIVE_DELAY, overdue_archiving};
 pub use failover::failover_obstacle;
-pub use hosts::{CERTIFICATE_CRITICAL, CERTIFICATE_WARNING};
+pub use hosts::{CERTIFICATE_CRITICAL, CERTIFICATE_WARNING, expiring_certificate};
 pub use routing::bypasses::{BYPASS_HINT, Bypassed};
 
 /// The thresholds that the operator may choose.

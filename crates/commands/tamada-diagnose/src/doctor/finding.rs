@@ -105,6 +105,11 @@ impl Findings {
         })
     }
 
+    /// For a finding that is as severe as its event, whatever the facts.
+    pub fn add_as_event(&mut self, code: Code, message: impl Into<String>) -> &mut Outcome {
+        self.add(code.event().usual_severity(), code, message)
+    }
+
     pub fn not_checked(&mut self, reason: &str) {
         self.add(Severity::Unknown, Code::NotChecked, format!("not checked: {reason}"));
     }

@@ -10,7 +10,7 @@ use super::observe::{ClusterFacts, DcsNode, DcsNodes, dcs_nodes, member_status};
 
 pub struct Redundancy {
     pub leader: Option<MemberName>,
-    /// Why no member would be promoted if that leader failed.
+    /// The message of `failover-impossible`, if no member would be promoted after a failure of that leader.
     pub failover_obstacle: Option<String>,
     /// `None` if the DCS does not list them.
     pub voters: Option<Vec<DcsNode>>,

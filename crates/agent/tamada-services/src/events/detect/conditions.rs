@@ -3,7 +3,7 @@
 use std::fmt::Arguments;
 use std::time::Duration;
 
-use tamada_diagnose::backups::{Problem, failure};
+use tamada_diagnose::backups::{Problem, failure, failure_code, ownership};
 use tamada_diagnose::doctor::Redundancy;
 use tamada_diagnose::upgrade::interrupting;
 use tamada_model::{Cluster, Member, MemberName, State};
@@ -169,15 +169,14 @@ fn returned(found: &mut Findings<'_>, cluster: &Cluster, name: &MemberName, memb
 fn backups(found: &mut Findings<'_>, cluster: &Cluster) {
     let Some(key) = &cluster.backups else { return };
     let tasks = BackupTasks::parse(&key.value);
-    let own = tasks.ownership.as_ref().filter(|_| cluster.members.values().any(|member| member.supports_pitr));
-    match own.and_then(|own| Some((own.conflict()?, own.remedy(&found.0.report.scope)))) {
+    match ownership(cluster, &tasks).and_then(|own| Some((own.conflict()?, own.remedy(&found.0.report.scope)))) {
         Some((what, remedy)) => {
             found.holds(Kind::StanzaConflict, None, Duration::ZERO, format_args!("{what}; {remedy}"))
         }
         None => found.is_over(Kind::StanzaConflict, None, format_args!("no other cluster uses this one's stanza now")),
     }
     for problem in Problem::ALL {
-        let (kind, over) = problem.event();
+        let (kind, over) = (problem.code().event(), problem.end_text());
         match problem.text(&tasks) {
             Some(text) => found.holds(kind, None, Duration::ZERO, format_args!("{text}")),
             None if tasks.check.is_some() => found.is_over(kind, None, format_args!("{over}")),
@@ -186,8 +185,7 @@ fn backups(found: &mut Findings<'_>, cluster: &Cluster) {
         }
     }
     for task in Task::ALL {
-        let kind = if task == Task::Verify { Kind::VerificationFails } else { Kind::BackupFails };
-        let (state, noun) = (&tasks[task], task.noun());
+        let (kind, state, noun) = (failure_code(task).event(), &tasks[task], task.noun());
         // The first retry may still succeed.
         let delay = if state.request.is_some() { DEGRADED } else { Duration::ZERO };
         match (failure(&tasks, task), &state.last) {
@@ -256,17 +254,19 @@ pub(super) fn is_busy(member: &Member) -> bool {
 }
 
 fn failover(found: &mut Findings<'_>, cluster: &Cluster, redundancy: &Redundancy) {
-    let Some(leader) = cluster.leader_name().filter(|name| Some(*name) == redundancy.leader.as_ref()) else { return };
+    if cluster.leader_name().is_none_or(|name| Some(name) != redundancy.leader.as_ref()) {
+        return;
+    }
     match &redundancy.failover_obstacle {
         None => found.is_over(Kind::FailoverImpossible, None, format_args!("a failover is possible again")),
         // A cluster of one member is meant to have no failover, or is still being built.
         Some(_) if cluster.members.len() + cluster.lost_members().count() < 2 => {}
-        Some(reason) => {
+        Some(message) => {
             let is_planned = found.0.report.pause
                 || interrupting(cluster).is_some()
                 || cluster.members.values().any(|member| is_busy(member));
-            let text = format_args!("if {leader} failed now, no member would be promoted: {reason}");
-            found.holds(Kind::FailoverImpossible, None, if is_planned { MAINTENANCE } else { DEGRADED }, text);
+            let delay = if is_planned { MAINTENANCE } else { DEGRADED };
+            found.holds(Kind::FailoverImpossible, None, delay, format_args!("{message}"));
         }
     }
 }

@@ -448,6 +448,35 @@ fn conditions_begin_and_end_once() {
 }
 
 #[test]
+fn each_problem_of_the_backups_has_its_own_kind() {
+    let at = "2030-01-01T00:00:00+00:00";
+    let failed = json!({"last": {"member": "a", "ended_at": at, "seconds": 1, "error": "e"}});
+    let check = json!({"unrestorable": "u", "foreign": "f", "damaged": "d", "expiry_held": "h", "short_of_space": "s"});
+    let rival = json!({"is_successor": false});
+    let own = json!({"id": "1", "repository": "main", "term": 0, "withheld": true, "take_over": false, "rival": rival});
+    let tasks = json!({"ownership": own, "check": check, "full": failed, "verify": failed});
+    let (mut b, mut keys) = (Watcher::new(), cluster("a", "a b", &[("backups", tasks)]));
+    keys.members.values_mut().for_each(|member| Arc::make_mut(member).supports_pitr = true);
+    b.sees(1, keys);
+    let mut open: Vec<_> = b.list.open().map(|event| format!("{} {}", event.severity().text(), event.kind)).collect();
+    let mut expected = [
+        "critical stanza-conflict",
+        "critical not-restorable",
+        "critical foreign-history",
+        "critical backup-damaged",
+        "critical repository-filling",
+        "warning expiry-held",
+        "warning backup-fails",
+        "critical verification-fails",
+    ];
+    open.sort_unstable();
+    expected.sort_unstable();
+    assert_eq!(open, expected);
+    b.sees(10, cluster("a", "a b", &[("backups", json!({"check": {}}))]));
+    assert_eq!(b.list.open().count(), 0);
+}
+
+#[test]
 fn a_recovery_is_neither_a_failover_nor_a_lost_leader() {
     let plan = RestorePlan { target: RecoveryTarget::Name("x".into()), backup: "f".into(), timeline: Timeline::FIRST };
     let mut b = Watcher::new();

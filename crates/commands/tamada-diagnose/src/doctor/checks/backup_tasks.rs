@@ -4,7 +4,7 @@ use tamada_wire::backup_tasks::{BackupTasks, Task};
 use tamada_wire::beside::CopyState;
 
 use super::{Input, data};
-use crate::backups::{EXPIRY_WAITS, Problem, command, failure, last_restored, minute, running};
+use crate::backups::{EXPIRY_WAITS, Problem, command, failure, failure_code, last_restored, minute, running};
 use crate::doctor::finding::{Code, Findings, Severity};
 
 /// A task may wait for others that take hours.
@@ -17,8 +17,7 @@ pub fn backups(input: &Input<'_>, findings: &mut Findings) -> String {
     let age = data::backups(input, running, findings);
     for problem in Problem::ALL {
         let Some(message) = problem.text(&tasks) else { continue };
-        let status = if problem == Problem::ExpiryHeld { Severity::Warning } else { Severity::Critical };
-        findings.add(status, problem.code(), message).hint(problem.remedy(&tasks, input.scope));
+        findings.add_as_event(problem.code(), message).hint(problem.remedy(&tasks, input.scope));
     }
     if let Some(why) = tasks.check.as_ref().and_then(|check| check.lost_backup.as_ref()) {
         let hint = format!("to see what can be restored: tamadactl backups {}", input.scope);
@@ -34,12 +33,12 @@ pub fn backups(input: &Input<'_>, findings: &mut Findings) -> String {
         let may_run = input.cluster.settings.standby_cluster.is_none() && !tasks.is_stanza_withheld();
         let is_waiting = state.running.is_none() && may_run;
         if let Some(message) = failure(&tasks, task) {
-            let (status, code, remedy) = match task == Task::Verify {
-                true => (Severity::Critical, Code::VerificationFails, "fix the cause, or take a new full backup"),
-                false => (Severity::Warning, Code::BackupFails, "fix the cause"),
-            };
+            let remedy =
+                if task == Task::Verify { "fix the cause, or take a new full backup" } else { "fix the cause" };
             let caveat = input.caveat(tamada_model::Action::Backup);
-            findings.add(status, code, message).hint(format!("{remedy}; then: tamadactl {command}{caveat}"));
+            findings
+                .add_as_event(failure_code(task), message)
+                .hint(format!("{remedy}; then: tamadactl {command}{caveat}"));
         } else if let Some(due) = due.filter(|due| is_waiting && now.seconds_from(*due) > OVERDUE_SECONDS) {
             let hint = match task == Task::Expire {
                 true if tasks[Task::Verify].failure().is_some() => EXPIRY_WAITS.to_owned(),

@@ -25,6 +25,10 @@ impl Impossible {
     fn new(reason: String, hint: String) -> Self {
         Self { reason, hint, lost_host: None }
     }
+
+    fn message(&self, leader: &MemberFacts) -> String {
+        format!("if {} failed now, no member would be promoted: {}", leader.name, self.reason)
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -51,11 +55,10 @@ pub fn failover(input: &Input<'_>, findings: &mut Findings) -> String {
             ),
             None => format!("if {name} failed now, {ordinary} would be promoted; fast failover is in force"),
         },
-        Err(Impossible { reason, hint, lost_host }) => {
-            let message = format!("if {name} failed now, no member would be promoted: {reason}");
-            let finding = findings.add(Severity::Warning, Code::FailoverImpossible, message);
-            finding.host = lost_host;
-            finding.hint(hint);
+        Err(impossible) => {
+            let finding = findings.add_as_event(Code::FailoverImpossible, impossible.message(leader));
+            finding.host = impossible.lost_host;
+            finding.hint(impossible.hint);
             String::new()
         }
     }
@@ -84,10 +87,11 @@ fn has_fast_failover(input: &Input<'_>, findings: &mut Findings) -> bool {
     false
 }
 
-/// The reason of the finding `failover-impossible`.
+/// The message of the finding `failover-impossible`.
 pub fn failover_obstacle(scope: &str, dcs: &DcsNodes, cluster: &ClusterFacts) -> Option<String> {
     let input = Input { scope, dcs, cluster, limits: Limits { backup_age: DEFAULT_MAX_BACKUP_AGE } };
-    successors(&input, input.leader()?, Race::Ordinary).err().map(|impossible| impossible.reason)
+    let leader = input.leader()?;
+    successors(&input, leader, Race::Ordinary).err().map(|impossible| impossible.message(leader))
 }
 
 fn successors<'a>(input: &Input<'a>, leader: &MemberFacts, race: Race) -> Result<Vec<&'a str>, Impossible> {

@@ -142,6 +142,12 @@ pub fn expired_here(file: &Path, at: Wall, findings: &mut Findings) {
     findings.add(Severity::Critical, Code::CertificateExpiring, expiry(file, at)).hint(RENEW);
 }
 
+/// The rule of `certificate-expiring`, for a certificate that has so much time `left`.
+pub fn expiring_certificate(left: Duration) -> Option<Severity> {
+    let severity = if left < CERTIFICATE_CRITICAL { Severity::Critical } else { Severity::Warning };
+    (left < CERTIFICATE_WARNING).then_some(severity)
+}
+
 pub fn certificates(input: &Input<'_>, findings: &mut Findings) -> String {
     for member in input.cluster.members.iter().filter(|member| member.unreachable_cause == Some(Cause::TlsExpired)) {
         let message = format!("the certificate of the REST API of {} has expired", member.name);
@@ -161,8 +167,7 @@ pub fn certificates(input: &Input<'_>, findings: &mut Findings) -> String {
             };
             let left = elapsed(now, expires_at);
             first = Some(first.map_or(left, |first| first.min(left)));
-            if left < CERTIFICATE_WARNING {
-                let status = if left < CERTIFICATE_CRITICAL { Severity::Critical } else { Severity::Warning };
+            if let Some(status) = expiring_certificate(left) {
                 let when = if left.is_zero() {
                     "has expired".to_owned()
                 } else {

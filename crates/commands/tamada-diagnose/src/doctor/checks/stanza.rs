@@ -3,13 +3,13 @@
 use tamada_wire::backup_tasks::BackupTasks;
 
 use super::Input;
+use crate::backups;
 use crate::doctor::finding::{Code, Findings, Severity};
 
 pub fn ownership(input: &Input<'_>, tasks: &BackupTasks, findings: &mut Findings) {
-    let has_stanza = input.cluster.keys.members.values().any(|member| member.supports_pitr);
-    let Some(own) = tasks.ownership.as_ref().filter(|_| has_stanza) else { return };
+    let Some(own) = backups::ownership(&input.cluster.keys, tasks) else { return };
     if let Some(conflict) = own.conflict() {
-        findings.add(Severity::Critical, Code::StanzaConflict, conflict).hint(own.remedy(input.scope));
+        findings.add_as_event(Code::StanzaConflict, conflict).hint(own.remedy(input.scope));
     } else if let Some(error) = &own.owner_error {
         let message = format!("archiving waits until the stanza's owner is known: {error}");
         findings.add(Severity::Warning, Code::StanzaPending, message).hint("fix the cause; pg_wal grows until then");

@@ -1,5 +1,6 @@
 //! Each test changes a healthy cluster in one way, and names all findings that must result.
 
+mod events;
 mod integrity;
 mod preconditions;
 mod routing;
