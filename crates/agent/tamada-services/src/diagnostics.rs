@@ -8,12 +8,10 @@ mod cache;
 mod exposure;
 mod growth;
 mod hba;
-mod host;
 mod parameters;
 mod preconditions;
 mod routing;
 mod trials;
-mod volumes;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,7 +21,7 @@ use futures_util::future::join_all;
 use serde_json::json;
 use tamada_api::client::Client;
 use tamada_config::Layers;
-use tamada_model::{Member, MemberName, Mono, PostgresConfig, Report, Unverified};
+use tamada_model::{Member, MemberName, Mono, Report, Unverified};
 use tamada_os::clock;
 use tamada_pgbouncer::PgBouncers;
 use tamada_postgres::{PgError, Postgres};
@@ -41,9 +39,9 @@ use tokio::time::timeout;
 use self::cache::Cache;
 use crate::Context;
 use crate::equivalence::Comparisons;
+use crate::host::{self, DebianClusters};
 
 pub(crate) use exposure::make_public;
-pub use host::{archive_backlog, certificates};
 pub use routing::ProblemSource;
 
 /// A document that the agent collects on request.
@@ -70,9 +68,6 @@ const REUSE: Duration = Duration::from_secs(1);
 const REUSE_STABLE: Duration = Duration::from_secs(5 * 60);
 
 type ReadRules = (Option<String>, Result<Vec<HbaRule>, String>);
-
-/// Finds Debian's clusters that endanger this member's data. `tamada init` knows them, which is in a higher layer.
-pub type DebianClusters = fn(&PostgresConfig) -> Vec<String>;
 
 pub struct Collector {
     postgres: Postgres,

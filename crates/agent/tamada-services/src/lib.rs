@@ -13,6 +13,7 @@ pub mod dcs_requests;
 pub mod diagnostics;
 pub mod equivalence;
 pub mod events;
+pub mod host;
 pub mod manifest_source;
 pub mod metrics;
 pub mod operation_requests;

@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 
 use super::detect::Check;
 use super::{Shared, replace};
-use crate::diagnostics::{archive_backlog, certificates};
+use crate::host::{archive_backlog, certificates};
 
 const TIMEOUT: Duration = Duration::from_secs(3);
 const HOST_INTERVAL: Duration = Duration::from_secs(15);

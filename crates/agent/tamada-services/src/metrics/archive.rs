@@ -9,7 +9,7 @@ use tamada_model::Now;
 use tamada_wire::diagnostics::ArchiveBacklog;
 
 use super::sampled::Sampled;
-use crate::diagnostics::archive_backlog;
+use crate::host::archive_backlog;
 
 /// A loop of scrapes reads the directory at most this often.
 const REUSE: Duration = Duration::from_secs(2);

@@ -1,6 +1,8 @@
 //! The diagnostics that come from the host's file systems: free space, certificates, the watchdog device and the WAL
 //! that waits to be archived.
 
+mod volumes;
+
 use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -15,8 +17,10 @@ use tamada_net::tls::expiry_times;
 use tamada_wire::diagnostics::{ArchiveBacklog, Certificate, Host, SetAside, Watchdog};
 use tokio::sync::Mutex;
 
-use super::DebianClusters;
-use super::volumes::volumes;
+use self::volumes::volumes;
+
+/// Finds Debian's clusters that endanger this member's data. `tamada init` knows them, which is in a higher layer.
+pub type DebianClusters = fn(&PostgresConfig) -> Vec<String>;
 
 /// A volume that hangs keeps the thread that reads it, so there is only one such thread.
 pub struct Inspector {
