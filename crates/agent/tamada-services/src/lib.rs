@@ -23,6 +23,7 @@ pub mod probe;
 pub mod roster;
 pub mod router;
 pub mod router_reads;
+mod sampled;
 pub mod secrets;
 pub mod service;
 pub mod slots;

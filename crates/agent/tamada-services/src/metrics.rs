@@ -7,7 +7,6 @@ mod archive;
 mod backups;
 mod certificates;
 pub mod conditions;
-mod sampled;
 mod takeovers;
 
 use std::path::PathBuf;

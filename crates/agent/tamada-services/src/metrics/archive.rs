@@ -8,8 +8,8 @@ use tamada_api::metrics::{Kind, Page};
 use tamada_model::Now;
 use tamada_wire::diagnostics::ArchiveBacklog;
 
-use super::sampled::Sampled;
 use crate::host::archive_backlog;
+use crate::sampled::Sampled;
 
 /// A loop of scrapes reads the directory at most this often.
 const REUSE: Duration = Duration::from_secs(2);

@@ -9,7 +9,7 @@ use tamada_os::clock;
 use tamada_postgres::Postgres;
 use tamada_wire::backup_tasks::{BackupTasks, Task, TaskState};
 
-use super::sampled::Sampled;
+use crate::sampled::Sampled;
 
 /// An object store may charge for each request.
 const REUSE: Duration = Duration::from_secs(300);

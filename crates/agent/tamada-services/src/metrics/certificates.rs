@@ -7,8 +7,8 @@ use tamada_api::metrics::{Kind, Page};
 use tamada_model::Mono;
 use tamada_wire::diagnostics::{Certificate, FACT_TIMEOUT};
 
-use super::sampled::Sampled;
 use crate::diagnostics::Collector;
+use crate::sampled::Sampled;
 
 /// A reading opens a connection to PostgreSQL, which knows its own files.
 const REUSE: Duration = Duration::from_secs(300);

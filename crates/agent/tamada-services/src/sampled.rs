@@ -1,4 +1,4 @@
-//! A value that only a scrape needs, and whose reading can hang. Without scrapes, it is never read.
+//! The last result of a reading that can hang, for a caller that cannot wait for it. It is read only on request.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use tamada_os::clock;
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinHandle;
 
-/// If a reading hangs for this long, the metrics disappear instead of keeping their last values.
+/// If a reading hangs for this long, the last value no longer counts, and its metrics disappear.
 const MAX_DURATION: Duration = Duration::from_secs(300);
 
 #[derive(Clone)]
