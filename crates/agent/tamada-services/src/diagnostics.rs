@@ -39,7 +39,7 @@ use tokio::time::timeout;
 use self::cache::Cache;
 use crate::Context;
 use crate::equivalence::Comparisons;
-use crate::host::{self, DebianClusters};
+use crate::host::HostSampler;
 
 pub(crate) use exposure::make_public;
 pub use routing::ProblemSource;
@@ -77,7 +77,7 @@ pub struct Collector {
     rejected_reload: watch::Receiver<Option<String>>,
     secrets: watch::Receiver<SecretsStatus>,
     events: watch::Receiver<Arc<EventList>>,
-    host: host::Inspector,
+    host: HostSampler,
     samples: Mutex<growth::Samples>,
     equivalence: Comparisons,
     trials: trials::Runner,
@@ -100,7 +100,6 @@ impl Collector {
         events: watch::Receiver<Arc<EventList>>,
         problems: Vec<ProblemSource>,
         pgbouncers: PgBouncers,
-        debian_clusters: DebianClusters,
     ) -> Self {
         Self {
             postgres: context.postgres.clone(),
@@ -111,7 +110,7 @@ impl Collector {
             secrets,
             events,
             equivalence: Comparisons::start(context),
-            host: host::Inspector::new(debian_clusters),
+            host: context.host.clone(),
             samples: Mutex::default(),
             trials: trials::Runner::default(),
             preconditions: preconditions::Reader::default(),
@@ -235,11 +234,10 @@ impl Collector {
 
     /// What this member's PostgreSQL and its host's files show.
     pub async fn local(&self, limit: Duration) -> (Result<Server, String>, Result<Host, String>) {
-        let layers = self.layers.borrow().clone();
         let upkeep = self.in_turn(limit, self.postgres.upkeep()).await;
         let tls_files = upkeep.as_ref().map(|upkeep| upkeep.tls_files.clone()).unwrap_or_default();
         let events = self.events.borrow().clone();
-        let host = self.host.inspect(layers, tls_files, self.postgres.postmaster_pid(), limit).await;
+        let host = self.host.diagnostics(tls_files, self.postgres.postmaster_pid(), limit).await;
         (upkeep.map(|upkeep| with_gaps(upkeep.server, &events)), host)
     }
 

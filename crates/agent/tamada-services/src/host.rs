@@ -1,5 +1,5 @@
-//! The diagnostics that come from the host's file systems: free space, certificates, the watchdog device and the WAL
-//! that waits to be archived.
+//! Reads the facts of the host's file systems for the diagnostics, the metrics and the events: free space,
+//! certificates, the watchdog device and the WAL that waits to be archived.
 
 mod volumes;
 
@@ -14,55 +14,99 @@ use rustix::fs::Access;
 use tamada_config::{CheckedConfig, Layers};
 use tamada_model::{PostgresConfig, Wall, WatchdogConfig, WatchdogMode};
 use tamada_net::tls::expiry_times;
+use tamada_postgres::DiskSpace;
+use tamada_process::disk::ThreadLimit;
 use tamada_wire::diagnostics::{ArchiveBacklog, Certificate, Host, SetAside, Watchdog};
-use tokio::sync::Mutex;
+use tokio::sync::watch;
 
 use self::volumes::volumes;
+
+/// A slow reading still counts for the metrics and the events, so only one that hangs is given up.
+const MAX_WAIT: Duration = Duration::from_secs(300);
 
 /// Finds Debian's clusters that endanger this member's data. `tamada init` knows them, which is in a higher layer.
 pub type DebianClusters = fn(&PostgresConfig) -> Vec<String>;
 
-/// A volume that hangs keeps the thread that reads it, so there is only one such thread.
-pub struct Inspector {
-    turn: Arc<Mutex<()>>,
+/// A volume that hangs keeps the thread that reads it, so each kind of fact has only one. They share none, because a
+/// tablespace or a log directory that hangs must not hold up the event that archiving fails.
+#[derive(Clone)]
+pub struct HostSampler {
+    layers: watch::Receiver<Arc<Layers>>,
     debian_clusters: DebianClusters,
+    backlog_thread: ThreadLimit,
+    certificates_thread: ThreadLimit,
+    wal_space_thread: ThreadLimit,
+    diagnostics_thread: ThreadLimit,
 }
 
-impl Inspector {
-    pub fn new(debian_clusters: DebianClusters) -> Self {
-        Self { turn: Arc::default(), debian_clusters }
+impl HostSampler {
+    pub fn new(layers: watch::Receiver<Arc<Layers>>, debian_clusters: DebianClusters) -> Self {
+        Self {
+            layers,
+            debian_clusters,
+            backlog_thread: ThreadLimit::new(1),
+            certificates_thread: ThreadLimit::new(1),
+            wal_space_thread: ThreadLimit::new(1),
+            diagnostics_thread: ThreadLimit::new(1),
+        }
+    }
+
+    pub async fn archive_backlog(&self) -> Result<ArchiveBacklog, String> {
+        let backlog = self.read(&self.backlog_thread, |config| archive_backlog(&config.postgres.data_dir)).await?;
+        backlog.map_err(|error| error.to_string())
     }
 
     /// `postgres_files` are PostgreSQL's certificate files, by parameter.
-    pub async fn inspect(
+    pub async fn certificates(&self, postgres_files: Vec<(String, PathBuf)>) -> Result<Vec<Certificate>, String> {
+        self.read(&self.certificates_thread, move |config| certificates(config, postgres_files)).await
+    }
+
+    /// Of the file system that holds `pg_wal`, or will.
+    pub async fn wal_space(&self) -> Option<DiskSpace> {
+        let space = |config: &CheckedConfig| {
+            config.postgres.data_dir.join("pg_wal").ancestors().find_map(|path| DiskSpace::of(path).ok())
+        };
+        self.read(&self.wal_space_thread, space).await.ok()?
+    }
+
+    /// All facts, for `doctor`.
+    pub async fn diagnostics(
         &self,
-        layers: Arc<Layers>,
         postgres_files: Vec<(String, PathBuf)>,
         postmaster: Option<u32>,
         timeout: Duration,
     ) -> Result<Host, String> {
-        let inspect = async {
-            let (turn, debian_clusters) = (self.turn.clone().lock_owned().await, self.debian_clusters);
-            let read = tokio::task::spawn_blocking(move || {
-                let _turn = turn;
-                let config = &layers.checked;
-                Host {
-                    volumes: volumes(config),
-                    certificates: certificates(config, postgres_files),
-                    watchdog: watchdog(&config.watchdog),
-                    methods_without_program: methods_without_program(&config.postgres),
-                    has_waldump: Some(tamada_postgres::has_waldump(&config.postgres)),
-                    debian_clusters: debian_clusters(&config.postgres),
-                    set_aside: set_aside(&config.postgres.data_dir),
-                    replaced_in_agent: tamada_os::replaced::files(std::process::id()),
-                    replaced_in_postgres: postmaster.map(tamada_os::replaced::files).unwrap_or_default(),
-                    archive_backlog: archive_backlog(&config.postgres.data_dir).map_err(|error| error.to_string()),
-                }
-            });
-            read.await.map_err(|error| error.to_string())
+        let debian_clusters = self.debian_clusters;
+        let read = async {
+            // Each may wait for a reading that the metrics or the events have begun.
+            let (certificates, archive_backlog) =
+                tokio::join!(self.certificates(postgres_files), self.archive_backlog());
+            let certificates = certificates?;
+            let host = move |config: &CheckedConfig| Host {
+                volumes: volumes(config),
+                certificates,
+                watchdog: watchdog(&config.watchdog),
+                methods_without_program: methods_without_program(&config.postgres),
+                has_waldump: Some(tamada_postgres::has_waldump(&config.postgres)),
+                debian_clusters: debian_clusters(&config.postgres),
+                set_aside: set_aside(&config.postgres.data_dir),
+                replaced_in_agent: tamada_os::replaced::files(std::process::id()),
+                replaced_in_postgres: postmaster.map(tamada_os::replaced::files).unwrap_or_default(),
+                archive_backlog,
+            };
+            self.read(&self.diagnostics_thread, host).await
         };
         let timed_out = |_| Err(format!("a file system did not respond within {} s", timeout.as_secs()));
-        tokio::time::timeout(timeout, inspect).await.unwrap_or_else(timed_out)
+        tokio::time::timeout(timeout, read).await.unwrap_or_else(timed_out)
+    }
+
+    async fn read<T: Send + 'static>(
+        &self,
+        thread: &ThreadLimit,
+        read: impl FnOnce(&CheckedConfig) -> T + Send + 'static,
+    ) -> Result<T, String> {
+        let layers = self.layers.borrow().clone();
+        thread.run(MAX_WAIT, move || read(&layers.checked)).await.map_err(|error| error.to_string())
     }
 }
 
@@ -76,7 +120,7 @@ fn set_aside(data_dir: &Path) -> Vec<SetAside> {
     tamada_postgres::data_set_aside(data_dir).into_iter().map(describe).collect()
 }
 
-pub fn certificates(config: &CheckedConfig, postgres_files: Vec<(String, PathBuf)>) -> Vec<Certificate> {
+fn certificates(config: &CheckedConfig, postgres_files: Vec<(String, PathBuf)>) -> Vec<Certificate> {
     let [dcs_cert, dcs_ca] = ["cert", "cacert"].map(|key| format!("{}.{key}", config.dcs.section()));
     let dcs_files = config.dcs.tls_files();
     let sections = [
@@ -128,7 +172,7 @@ fn methods_without_program(config: &PostgresConfig) -> Vec<String> {
 }
 
 /// `pg_stat_archiver` does not count a command that was killed or not found, but the `.ready` files show every failure.
-pub fn archive_backlog(data_dir: &Path) -> io::Result<ArchiveBacklog> {
+fn archive_backlog(data_dir: &Path) -> io::Result<ArchiveBacklog> {
     let mut backlog = ArchiveBacklog { files: 0, oldest_at: None };
     for entry in fs::read_dir(data_dir.join("pg_wal/archive_status"))? {
         let path = entry?.path();
@@ -142,4 +186,21 @@ pub fn archive_backlog(data_dir: &Path) -> io::Result<ArchiveBacklog> {
         }
     }
     Ok(backlog)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_volume_that_hangs_holds_up_only_the_diagnostics() {
+        let host = HostSampler::new(watch::channel(crate::fixture::layers()).1, |_| Vec::new());
+        let hanging = host.diagnostics_thread.turn().await;
+        let error = host.diagnostics(Vec::new(), None, Duration::from_secs(1)).await.err();
+        assert_eq!(error.as_deref(), Some("a file system did not respond within 1 s"));
+        let backlog = host.archive_backlog().await;
+        assert_eq!(host.certificates(Vec::new()).await, Ok(Vec::new()));
+        drop(hanging);
+        assert_eq!(host.diagnostics(Vec::new(), None, MAX_WAIT).await.unwrap().archive_backlog, backlog);
+    }
 }

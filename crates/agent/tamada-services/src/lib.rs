@@ -13,6 +13,8 @@ pub mod dcs_requests;
 pub mod diagnostics;
 pub mod equivalence;
 pub mod events;
+#[cfg(test)]
+mod fixture;
 pub mod host;
 pub mod manifest_source;
 pub mod metrics;
@@ -43,6 +45,7 @@ use tamada_postgres::Postgres;
 use tamada_process::runner::Runner;
 use tokio::sync::watch;
 
+use host::HostSampler;
 use service::Service;
 
 /// What the agent shares with its services.
@@ -50,6 +53,7 @@ use service::Service;
 pub struct Context {
     pub dcs: Arc<dyn Dcs>,
     pub postgres: Postgres,
+    pub host: HostSampler,
     pub client: Client,
     /// The effective configuration.
     pub layers: watch::Receiver<Arc<Layers>>,

@@ -9,8 +9,6 @@ mod certificates;
 pub mod conditions;
 mod takeovers;
 
-use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_api::metrics::{Histogram, Kind, Page};
@@ -25,10 +23,10 @@ use backups::Backups;
 use certificates::Certificates;
 use takeovers::Takeovers;
 
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct AgentMetrics {
     counters: watch::Sender<Counters>,
-    pub archive: Arc<Archive>,
+    pub archive: Archive,
     pub backups: Backups,
     pub certificates: Certificates,
 }
@@ -105,15 +103,6 @@ impl DcsTimer<'_> {
 }
 
 impl AgentMetrics {
-    pub fn new(data_dir: PathBuf) -> Self {
-        Self {
-            counters: watch::Sender::default(),
-            archive: Arc::new(Archive::new(data_dir)),
-            backups: Backups::default(),
-            certificates: Certificates::default(),
-        }
-    }
-
     pub fn dcs_request(&self, operation: DcsOperation) -> DcsTimer<'_> {
         DcsTimer { counters: &self.counters, operation, started: clock::now().mono }
     }

@@ -161,17 +161,11 @@ impl<S: Service> Rounds<S> {
 
 #[cfg(test)]
 mod tests {
-    use tamada_config::Environment;
     use tamada_os::clock::Stopwatch;
     use tamada_wire::fixture;
 
     use super::*;
-
-    const CONFIGURATION: &str = "{scope: main, name: a, etcd3: {host: '127.0.0.1:1'}, \
-        restapi: {listen: '127.0.0.1:8008', connect_address: 'a:8008'}, \
-        postgresql: {listen: '127.0.0.1:5432', connect_address: 'a:5432', data_dir: /nonexistent, \
-        pgpass: /nonexistent.pgpass, \
-        authentication: {superuser: {username: postgres}, replication: {username: replicator}}}}";
+    use crate::fixture::layers;
 
     /// Its news are the changes of `pause` in the report, or of the configuration. It panics if there is a job.
     struct Recorder {
@@ -209,13 +203,6 @@ mod tests {
         reports: watch::Sender<Arc<Report>>,
         layers: watch::Sender<Arc<Layers>>,
         rounds: watch::Receiver<Vec<u128>>,
-    }
-
-    fn layers() -> Arc<Layers> {
-        let environment = Environment::new([("PATRONI_CONFIGURATION".to_owned(), CONFIGURATION.to_owned())]);
-        let local = tamada_config::load(None, environment).unwrap();
-        let checked = tamada_config::check(&local, None).unwrap();
-        Arc::new(Layers { local, dynamic: Default::default(), checked })
     }
 
     impl Agent {

@@ -16,6 +16,7 @@ use tamada_postgres::Postgres;
 use tamada_services::backups::beside::Beside;
 use tamada_services::diagnostics::{Collector, Inquiry};
 use tamada_services::events::Events;
+use tamada_services::host::HostSampler;
 use tamada_services::metrics::AgentMetrics;
 use tamada_services::probe::ProbeRequest;
 use tamada_services::router_reads::RouterReads;
@@ -42,6 +43,7 @@ pub struct ChannelHandle {
     pub events: Events,
     pub client: Client,
     pub postgres: Postgres,
+    pub host: HostSampler,
     pub vip: VipStatus,
     pub embedded_store: Option<tamada_raft::Client>,
     pub beside: Beside,
@@ -177,7 +179,7 @@ impl AgentHandle for ChannelHandle {
     fn refresh_metrics(&self) -> Pin<Box<dyn Future<Output = ()> + Send>> {
         self.agent_metrics.backups.refresh(self.postgres.clone());
         self.agent_metrics.certificates.refresh(self.diagnostics.clone());
-        Box::pin(self.agent_metrics.archive.clone().refresh())
+        Box::pin(self.agent_metrics.archive.clone().refresh(self.host.clone()))
     }
 
     fn dashboard(&self, path: &str) -> DashboardReply {

@@ -29,6 +29,7 @@ use tamada_services::backups::beside::Beside;
 use tamada_services::dcs::{EmbeddedNode, OpenDcs, Opener};
 use tamada_services::diagnostics::{Collector, ProblemSource};
 use tamada_services::events::Events;
+use tamada_services::host::HostSampler;
 use tamada_services::metrics::AgentMetrics;
 use tamada_services::router::MemberRouter;
 use tamada_services::router_reads::RouterReads;
@@ -203,6 +204,7 @@ fn start_executor(
     let context = Context {
         dcs: store.clone(),
         postgres: postgres.clone(),
+        host: HostSampler::new(configuration.layers(), tamada_init::debian_clusters),
         client: Client::for_agent(&configuration.checked().ctl),
         layers: configuration.layers(),
         reports: reports.subscribe(),
@@ -262,7 +264,7 @@ fn start_executor(
         loop_wait: checked.settings.loop_wait,
         last_status: None,
         slots,
-        metrics: AgentMetrics::new(checked.postgres.data_dir.clone()),
+        metrics: AgentMetrics::default(),
     };
     Ok((executor, context))
 }
@@ -294,7 +296,6 @@ fn start_services(
         events.list(),
         problems,
         pgbouncers.clone(),
-        tamada_init::debian_clusters,
     ));
     let mut metrics: Vec<metrics::Source> = vec![vip.metrics(), router.metrics(), pgbouncer::metrics(pgbouncers)];
     metrics.extend(embedded.and_then(|node| node.metrics(&checked.dcs)));
@@ -305,6 +306,7 @@ fn start_services(
         staleness: executor.staleness.clone(),
         beside: Beside::start(context),
         citus: executor.citus.clone(),
+        host: context.host.clone(),
         agent_metrics: executor.metrics.clone(),
         embedded_store: embedded.map(EmbeddedNode::client),
         events,

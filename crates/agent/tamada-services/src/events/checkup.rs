@@ -6,15 +6,14 @@ use std::time::Duration;
 use tamada_diagnose::doctor::{self, DEFAULT_MAX_BACKUP_AGE, Limits, Observed, Outcome, TrialAge};
 use tamada_model::{Cluster, Code, Escalation, Mono, Severity};
 use tamada_os::clock;
-use tamada_postgres::DiskSpace;
 use tamada_wire::backup_tasks::{BackupTasks, Task};
-use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
 use super::Shared;
 use super::detect::Input;
 use super::detect::findings::{Checkup, Tracker};
 use crate::diagnostics::make_public;
+use crate::sampled::Sampled;
 
 const INTERVAL: Duration = Duration::from_secs(60);
 /// While a change is being confirmed, and after `tamadactl doctor`.
@@ -68,21 +67,23 @@ pub(super) async fn run(shared: &Shared) {
 /// WAL can fill a disk between two checkups. The standbys get the same WAL, so this member's disk stands for all.
 #[derive(Default)]
 struct WalDisk {
-    steps: Option<u64>,
-    /// A reading that hangs is not repeated.
-    reading: Option<JoinHandle<Option<DiskSpace>>>,
+    /// How full it is, in steps of [`DISK_STEP_PERCENT`].
+    steps: Sampled<Option<u64>>,
+    before: Option<u64>,
 }
 
 impl WalDisk {
     async fn has_filled(&mut self, shared: &Shared) -> bool {
-        let wal = shared.context.layers().checked.postgres.data_dir.join("pg_wal");
-        let read = move || wal.ancestors().find_map(|path| DiskSpace::of(path).ok());
-        let reading = self.reading.get_or_insert_with(|| spawn_blocking(read));
-        let Ok(space) = timeout(DISK_TIMEOUT, reading).await else { return false };
-        self.reading = None;
-        let Ok(Some(space)) = space else { return false };
-        let steps = space.used_bytes * 100 / (space.used_bytes + space.free_bytes).max(1) / DISK_STEP_PERCENT;
-        self.steps.replace(steps).is_some_and(|before| steps > before)
+        let host = shared.context.host.clone();
+        let read = async move {
+            let space = host.wal_space().await?;
+            Some(space.used_bytes * 100 / (space.used_bytes + space.free_bytes).max(1) / DISK_STEP_PERCENT)
+        };
+        if let Some(reading) = self.steps.refresh(Duration::ZERO, read) {
+            let _ = timeout(DISK_TIMEOUT, reading).await;
+        }
+        let Some(steps) = self.steps.get(clock::now().mono).flatten() else { return false };
+        self.before.replace(steps).is_some_and(|before| steps > before)
     }
 }
 

@@ -8,12 +8,10 @@ use tamada_model::{Cluster, Mono};
 use tamada_os::clock;
 use tamada_postgres::Upkeep;
 use tamada_wire::time::ZonedTime;
-use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use super::detect::Check;
 use super::{Shared, replace};
-use crate::host::{archive_backlog, certificates};
 
 const TIMEOUT: Duration = Duration::from_secs(3);
 const HOST_INTERVAL: Duration = Duration::from_secs(15);
@@ -46,8 +44,7 @@ async fn upkeep(shared: &Shared) -> Option<Upkeep> {
 }
 
 async fn archiving(shared: &Shared) -> Option<Check> {
-    let data_dir = shared.context.layers().checked.postgres.data_dir.clone();
-    let backlog = spawn_blocking(move || archive_backlog(&data_dir)).await.ok()?.ok()?;
+    let backlog = shared.context.host.archive_backlog().await.ok()?;
     let waited = backlog.oldest_at.map(|oldest| elapsed(oldest, clock::now().wall)).unwrap_or_default();
     if waited < ARCHIVE_GRACE {
         return Some(Check::Passed);
@@ -62,9 +59,9 @@ async fn archiving(shared: &Shared) -> Option<Check> {
 
 /// Any client may read the events, so the text names the setting and not the file.
 async fn certificate(shared: &Shared) -> Option<Check> {
-    let (layers, of_postgres) = (shared.context.layers(), upkeep(shared).await.map(|server| server.tls_files));
+    let of_postgres = upkeep(shared).await.map(|server| server.tls_files);
     let has_all_files = of_postgres.is_some();
-    let all = spawn_blocking(move || certificates(&layers.checked, of_postgres.unwrap_or_default())).await.ok()?;
+    let all = shared.context.host.certificates(of_postgres.unwrap_or_default()).await.ok()?;
     let first = all.iter().filter_map(|file| Some((*file.expires_at.as_ref().ok()?, &file.setting))).min();
     match first.filter(|(at, _)| expiring_certificate(elapsed(clock::now().wall, *at)).is_some()) {
         Some((at, setting)) => {
