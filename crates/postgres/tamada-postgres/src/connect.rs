@@ -1,5 +1,7 @@
 //! Opens the agent's connections to the local server and to other members' servers.
 
+pub(crate) mod heartbeat;
+
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -1,8 +1,13 @@
 //! Collects the positions and timeline histories from which the core decides whether this member has diverged from the
 //! leader.
 
+pub(crate) mod catch_up;
 mod crashed_primary;
+pub(crate) mod discarded;
+pub(crate) mod fork_segments;
+pub(crate) mod missing_wal;
 pub(crate) mod repository;
+pub(crate) mod stale_histories;
 mod wal_bytes;
 
 use std::cmp::Ordering;
@@ -17,8 +22,8 @@ use tamada_pg_client::Client;
 
 use crate::connect::StatementTimeout;
 use crate::inspect::data_dir::has_backup_label;
-use crate::inspect::{control, history, monitor, replication_commands, timeline_fingerprint, waldump};
-use crate::job::stale_histories;
+use crate::inspect::{control, history, monitor, replication_commands, timeline_fingerprint};
+use crate::local_wal::waldump;
 use crate::{PgError, Postgres};
 
 /// Every checkpoint record is at least this long, and has its checksum within these bytes.

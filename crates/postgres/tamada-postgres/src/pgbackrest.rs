@@ -30,13 +30,13 @@ use tamada_os::clock::Deadline;
 use tamada_process::{child, foreign_variables, pasteable};
 use tokio::sync::Mutex;
 
-use crate::cluster_history::ClusterHistory;
 use crate::connect::Connector;
 use crate::disk::FileOps;
 use crate::guarded::Guarded;
 use crate::markers::Markers;
 use crate::state::DataState;
 use crate::supervisor::SharedConfig;
+use crate::timelines::cluster_history::ClusterHistory;
 use crate::tools::Tools;
 use crate::{PgError, session_settings};
 pub(crate) use archive::ArchivedHistory;

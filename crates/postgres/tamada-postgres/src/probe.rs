@@ -16,11 +16,11 @@ use tamada_process::child::ChildError;
 
 use crate::configure::converge;
 use crate::inspect::data_dir::{self, Contents, Files};
-use crate::inspect::sender_names::Local;
 use crate::inspect::{control, history, monitor, replication_commands, timeline_fingerprint};
 use crate::process::pid_file::Status;
 use crate::process::postmaster::Postmaster;
 use crate::state::Lifecycle;
+use crate::synchronous::sender_names::Local;
 use crate::tools::Tool;
 use crate::{PgError, Postgres, bootstrap_record, wal};
 

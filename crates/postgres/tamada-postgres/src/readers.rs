@@ -7,10 +7,9 @@ pub use crate::configure::{auto_conf, files, last_good, validate};
 pub use crate::copy::wal_filter::WalFilter;
 pub use crate::inspect::superusers::{filenode as pg_authid_filenode, in_heap as superusers};
 pub use crate::inspect::trials::logged_options;
-pub use crate::inspect::{
-    control, history, recovery_log, replication_commands, timeline_fingerprint, wal_sample, waldump,
-};
+pub use crate::inspect::{control, history, recovery_log, replication_commands, timeline_fingerprint, wal_sample};
 pub use crate::job::start_failure::{crash_message, fatal_message};
+pub use crate::local_wal::waldump;
 pub use crate::markers::process_group;
 pub use crate::pgbackrest::backup_files::manifest_status;
 pub use crate::pgbackrest::s3_error::summary as s3_error;

@@ -11,6 +11,7 @@ mod logical;
 mod native;
 mod record;
 pub mod slot_files;
+pub(crate) mod trial;
 
 use std::collections::BTreeSet;
 use std::panic::RefUnwindSafe;

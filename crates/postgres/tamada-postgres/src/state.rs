@@ -28,14 +28,14 @@ use crate::configure::parameters::Parameters;
 use crate::configure::pending::Pending;
 use crate::configure::reload::{CONF, ReloadState};
 use crate::configure::upstream::RecoveryCache;
+use crate::divergence::catch_up::StandstillWatch;
+use crate::divergence::missing_wal::MissingWal;
 use crate::divergence::repository::WalProvenance;
-use crate::inspect::catch_up::StandstillWatch;
 use crate::inspect::control;
-use crate::inspect::local_wal::ReplayProgress;
-use crate::leader_name::LeaderName;
-use crate::missing_wal::MissingWal;
+use crate::local_wal::ReplayProgress;
 use crate::process::binary::Binary;
 use crate::slots::SlotCopies;
+use crate::synchronous::leader_name::LeaderName;
 
 /// What is known about one postmaster.
 #[derive(Default)]

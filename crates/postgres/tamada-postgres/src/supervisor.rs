@@ -11,24 +11,24 @@ use tamada_process::watched::ProcessHandle;
 use tokio::sync::{OwnedMutexGuard, watch};
 
 use crate::callbacks::Callbacks;
-use crate::cluster_history::{ClusterHistory, HistorySupply};
 use crate::configure::parameters::role_class;
 use crate::configure::source_name::SourceName;
 use crate::connect::Connector;
 use crate::disk::{Disk, FileOps};
 use crate::guarded::Guarded;
 use crate::hba::Hba;
-use crate::inspect::sender_names::SenderNames;
 use crate::markers::Markers;
 use crate::pgbackrest::PgBackRest;
 use crate::process::binary::Installed;
 use crate::process::postmaster::Postmaster;
-use crate::process::tool_run::CurrentRun;
 use crate::slots::Consumers;
 use crate::state::{BootstrapState, ConfState, DataState, Lifecycle, ServerState};
+use crate::synchronous::sender_names::SenderNames;
+use crate::timelines::cluster_history::{ClusterHistory, HistorySupply};
 use crate::tools::Tools;
 use crate::upgrade::MajorUpgrade;
 use crate::watch::Watches;
+use crate::watch::tool_run::CurrentRun;
 
 /// The configuration in force. Clones see every reload.
 pub(crate) type SharedConfig = Guarded<Arc<PostgresConfig>>;
@@ -50,11 +50,11 @@ pub(crate) struct Inner {
     pub callbacks: Callbacks,
     runner: Runner,
     pub watches: Arc<Watches>,
-    pub kept_wal: crate::kept_wal::KeptWal,
+    pub kept_wal: crate::archiver::kept_wal::KeptWal,
     pub restore_planner: std::sync::OnceLock<crate::RestorePlanner>,
     /// The running postmaster, if one is known.
     pub postmaster: watch::Sender<Option<Arc<Postmaster>>>,
-    pub heartbeat: crate::heartbeat::Heartbeat,
+    pub heartbeat: crate::connect::heartbeat::Heartbeat,
     /// Held while the copy of a verification exists.
     pub verifying: tokio::sync::Mutex<()>,
     /// Held while the flag file of the implied `restore_command` is created or removed.

@@ -1,5 +1,8 @@
 //! Sets `synchronous_standby_names` on the running server, and notices when a synchronous standby disconnects.
 
+pub(crate) mod leader_name;
+pub(crate) mod sender_names;
+
 use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};
 use std::pin::Pin;

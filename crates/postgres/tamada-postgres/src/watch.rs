@@ -10,6 +10,7 @@ mod files;
 mod program;
 mod recovery;
 mod shutdown;
+pub(crate) mod tool_run;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

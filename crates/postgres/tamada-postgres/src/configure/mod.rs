@@ -14,7 +14,6 @@ pub(crate) mod pending;
 pub(crate) mod recovery;
 pub(crate) mod reload;
 mod slot_limit;
-mod slot_trial;
 pub(crate) mod source_name;
 pub(crate) mod standby_slots;
 pub mod trial;

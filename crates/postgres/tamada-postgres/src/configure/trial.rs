@@ -155,7 +155,7 @@ impl Postgres {
     }
 }
 
-pub(super) fn parameters(config: &PostgresConfig, role: Role) -> Parameters {
+pub(crate) fn parameters(config: &PostgresConfig, role: Role) -> Parameters {
     controlled::values(config).0.into_iter().chain(configured(config, role, &mut Vec::new())).collect()
 }
 

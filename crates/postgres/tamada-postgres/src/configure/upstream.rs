@@ -17,8 +17,9 @@ use super::pending::Step;
 use super::recovery::{self, Recovery};
 use crate::callbacks::Callback;
 use crate::connect::StatementTimeout;
+use crate::divergence::missing_wal;
 use crate::supervisor::conf_path;
-use crate::{PgError, Postgres, missing_wal};
+use crate::{PgError, Postgres};
 
 /// The current value of a recovery parameter in the running server.
 #[derive(Clone, Debug, Default, PartialEq)]

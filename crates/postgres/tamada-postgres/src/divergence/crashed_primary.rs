@@ -3,7 +3,7 @@
 use tamada_model::{Lineage, Upstream};
 
 use crate::Postgres;
-use crate::inspect::waldump;
+use crate::local_wal::waldump;
 
 impl Postgres {
     /// `None` if the data is no crashed primary's, or one side cannot be read.

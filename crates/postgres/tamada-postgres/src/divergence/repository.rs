@@ -10,10 +10,10 @@ use tamada_os::clock::Deadline;
 use tamada_process::child;
 
 use super::{impossible, wal_bytes};
+use crate::divergence::missing_wal::repository_command;
 use crate::inspect::data_dir::has_backup_label;
 use crate::inspect::wal_sample::{self, SegmentPosition};
 use crate::markers::Marker;
-use crate::missing_wal::repository_command;
 use crate::{PgError, Postgres, wal};
 
 /// Relative to the data directory.

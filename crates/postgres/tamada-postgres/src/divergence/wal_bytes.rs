@@ -12,7 +12,7 @@ use tamada_pg_client::Client;
 
 use super::{LeaderPosition, LocalPosition, read_leader, read_local, unless_denied};
 use crate::inspect::wal_sample::{self, SegmentPosition, WalSample};
-use crate::inspect::waldump;
+use crate::local_wal::waldump;
 use crate::{PgError, Postgres};
 
 impl Postgres {

@@ -1,21 +1,17 @@
 //! Read-only inspection of the data directory, `pg_control`, the WAL and a running server.
 
-pub(crate) mod catch_up;
 mod checksums;
 pub mod control;
 pub(crate) mod data_dir;
 pub(crate) mod hba_rules;
 pub mod history;
-pub(crate) mod local_wal;
 pub(crate) mod monitor;
 pub mod recovery_log;
 pub mod replication_commands;
-pub(crate) mod sender_names;
 pub(crate) mod startup_process;
 pub(crate) mod superusers;
 pub mod timeline_fingerprint;
 pub(crate) mod trials;
 pub(crate) mod upkeep;
 pub mod wal_sample;
-pub mod waldump;
 mod wraparound;

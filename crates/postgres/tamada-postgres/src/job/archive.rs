@@ -8,9 +8,9 @@ use tamada_os::clock::Deadline;
 use tamada_process::child;
 
 use super::{CancelToken, JobHandle};
+use crate::archiver::kept_wal::Keep;
 use crate::inspect::control;
 use crate::inspect::wal_sample::SegmentPosition;
-use crate::kept_wal::Keep;
 use crate::markers::Marker;
 use crate::{PgError, Postgres, wal};
 

@@ -21,10 +21,10 @@ use crate::callbacks::Callback;
 use crate::configure::recovery::{self, Recovery};
 use crate::configure::{auto_conf, files};
 use crate::inspect::data_dir::{self, Files};
-use crate::process::tool_run::ToolExit;
 use crate::state::CustomBootstrap;
 use crate::storage::Replaces;
 use crate::storage::staging::{Destinations, Targets};
+use crate::watch::tool_run::ToolExit;
 use crate::{PgError, Postgres, bootstrap_record};
 
 impl Postgres {

@@ -17,8 +17,8 @@ use tamada_process::watched::{ProcessHandle, settled};
 use tokio::time::{sleep, timeout};
 
 use super::{JobHandle, Outcome};
-use crate::inspect::local_wal;
 use crate::inspect::monitor::is_conflict;
+use crate::local_wal;
 use crate::supervisor::conf_path;
 use crate::{PgError, Postgres};
 

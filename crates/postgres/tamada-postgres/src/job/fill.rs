@@ -17,9 +17,9 @@ use crate::inspect::data_dir;
 use crate::markers::{self, Marker, Markers};
 use crate::process::orphans;
 use crate::process::pid_file::{self, PidFile};
-use crate::process::tool_run::ToolExit;
 use crate::storage::staging::{Destinations, Targets};
 use crate::storage::{self, Baseline, Layout, fstab, preserve};
+use crate::watch::tool_run::ToolExit;
 use crate::{PgError, Postgres, bootstrap_record};
 
 const MARK_INTERVAL: Duration = Duration::from_millis(20);

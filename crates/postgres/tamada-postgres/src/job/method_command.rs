@@ -5,7 +5,7 @@ use tamada_model::document::{scalar_text, truthy};
 use tamada_process::{child, pasteable, shell_words};
 use tokio::process::Command;
 
-use crate::process::tool_run::ToolExit;
+use crate::watch::tool_run::ToolExit;
 use crate::{PgError, tools};
 
 /// The words of a method's `command`, and the options that the agent appends.

@@ -12,8 +12,8 @@ use tamada_process::{child, shell_words, table};
 use super::{JobHandle, Outcome};
 use crate::callbacks::Callback;
 use crate::configure::parameters::manages_sync_names;
-use crate::inspect::local_wal;
 use crate::inspect::monitor::is_conflict;
+use crate::local_wal;
 use crate::tools::Tool;
 use crate::{PgError, Postgres};
 

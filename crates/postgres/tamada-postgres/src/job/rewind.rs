@@ -19,6 +19,7 @@ use super::stop::RunCallback;
 use super::{JobHandle, Outcome};
 use crate::configure::{files, validate};
 use crate::connect::rewind_credentials;
+use crate::divergence::missing_wal;
 use crate::inspect::data_dir::has_backup_label;
 use crate::inspect::trials::REWIND_CALLS;
 use crate::inspect::wal_sample::SegmentPosition;
@@ -30,7 +31,7 @@ use crate::storage::{self, preserve};
 use crate::supervisor::{conf_path, is_inside};
 use crate::tools::Tool;
 use crate::wal;
-use crate::{PgError, Postgres, missing_wal};
+use crate::{PgError, Postgres};
 
 /// pg_rewind copies the source's WAL since the fork, which is at least a few segments.
 const MIN_FREE_MB: u64 = 64;
@@ -507,7 +508,7 @@ fn marker_lines(history: &Lineage) -> Vec<String> {
 const SOURCE_CHECK_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// pg_controldata reads one small file.
-pub(super) const CONTROL_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const CONTROL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Quotes pg_rewind's first error, which is the cause. Before PostgreSQL 15 its level may be `fatal`.
 fn failure(output: &Output) -> PgError {

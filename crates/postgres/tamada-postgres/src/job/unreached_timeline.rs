@@ -15,8 +15,9 @@ use tamada_os::clock::Deadline;
 
 use super::JobHandle;
 use super::start::Start;
+use crate::divergence::missing_wal;
 use crate::inspect::history;
-use crate::{PgError, Postgres, missing_wal};
+use crate::{PgError, Postgres};
 
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 

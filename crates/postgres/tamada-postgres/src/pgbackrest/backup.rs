@@ -5,7 +5,7 @@ use tamada_process::child;
 use tokio::sync::watch;
 
 use super::{PgBackRest, Recheck, TIMEOUT, command, info, one_line};
-use crate::process::tool_run::run_in_background;
+use crate::watch::tool_run::run_in_background;
 use crate::{CancelToken, PgError, Postgres, session_settings};
 
 /// pgBackRest's exit code for a command that must run on another host.

@@ -6,7 +6,7 @@ pub(crate) mod orphans;
 pub mod pid_file;
 pub(crate) mod postmaster;
 pub(crate) mod primary;
+pub(crate) mod running;
 pub(crate) mod sessions;
 pub(crate) mod sockets;
 pub mod tool_output;
-pub(crate) mod tool_run;

@@ -13,8 +13,8 @@ use std::{fs, io};
 
 use tamada_model::{ControlState, Lsn, PostgresConfig, WalBytes};
 
+use crate::archiver::kept_wal::has_marked_wal_ready;
 use crate::inspect::{control, data_dir, wal_sample};
-use crate::kept_wal::has_marked_wal_ready;
 use crate::markers::{Marker, Markers};
 use crate::slots::slot_files;
 use crate::{CancelToken, DiskSpace, PgError, Postgres, wal};

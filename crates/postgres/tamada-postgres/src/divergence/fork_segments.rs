@@ -16,7 +16,7 @@ use crate::{PgError, Postgres};
 
 impl Postgres {
     /// The server must be stopped.
-    pub(super) async fn remove_partial_fork_segments(&self) -> Result<(), PgError> {
+    pub(crate) async fn remove_partial_fork_segments(&self) -> Result<(), PgError> {
         let replayed = self.0.data.with(|data| data.timeline());
         let Some((replayed, size)) = replayed.zip(self.segment_size().and_then(SegmentSize::new)) else {
             return Ok(());

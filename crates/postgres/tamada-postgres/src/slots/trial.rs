@@ -4,7 +4,7 @@ use postgres_protocol::escape::escape_literal;
 use tamada_model::{PermanentSlot, PostgresConfig, Role, Settings, Slot};
 use tamada_pg_client::Client;
 
-use super::trial::{Applied, parameters};
+use crate::configure::trial::{Applied, parameters};
 use crate::connect::StatementTimeout;
 use crate::inspect::monitor;
 use crate::{PgError, Postgres};

@@ -7,8 +7,8 @@ use tamada_model::{Control, ControlState, Lsn, ShutdownPosition, Timeline, WalBy
 use tamada_process::child;
 use tamada_process::child::Output;
 
-use super::control;
-use super::wal_sample::SegmentPosition;
+use crate::inspect::control;
+use crate::inspect::wal_sample::SegmentPosition;
 use crate::tools::Tool;
 use crate::{PgError, Postgres};
 

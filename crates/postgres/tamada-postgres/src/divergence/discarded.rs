@@ -6,14 +6,14 @@
 use tamada_model::{Discarded, Lineage, WalPoint};
 use tamada_os::clock::Deadline;
 
-use super::rewind::CONTROL_TIMEOUT;
 use crate::Postgres;
-use crate::inspect::waldump;
+use crate::job::rewind::CONTROL_TIMEOUT;
+use crate::local_wal::waldump;
 
 impl Postgres {
     /// Call this before the data is rewound or replaced. `history` is that of the source server. `None` if nothing is
     /// discarded, or the amount is unknown.
-    pub(super) async fn measure_discarded_wal(&self, history: &Lineage) -> Option<Discarded> {
+    pub(crate) async fn measure_discarded_wal(&self, history: &Lineage) -> Option<Discarded> {
         let WalPoint { timeline, lsn: to } = self.end_of_data(Deadline::after(CONTROL_TIMEOUT)).await?;
         // A different timeline with the same ID says nothing about the local one.
         let own = self.local_history(timeline).await.filter(|own| own.collision_with(history).is_none())?;
@@ -25,7 +25,7 @@ impl Postgres {
         Some(Discarded { timeline: ours.timeline, from, to, transactions })
     }
 
-    pub(super) fn report_discarded_wal(&self, discarded: Option<Discarded>) {
+    pub(crate) fn report_discarded_wal(&self, discarded: Option<Discarded>) {
         self.0.data.with(|data| data.discarded = discarded);
         match discarded {
             Some(Discarded { transactions: Some(0), timeline, .. }) => {

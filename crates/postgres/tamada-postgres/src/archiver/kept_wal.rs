@@ -14,11 +14,11 @@ use std::time::Duration;
 use tamada_model::{Mono, Probe, Role, Wait};
 use tamada_os::clock::mono;
 
+use crate::archiver::old_wal::segments_before;
 use crate::inspect::data_dir::has_backup_label;
 use crate::inspect::{control, data_dir};
 use crate::job::CancelToken;
 use crate::markers::Marker;
-use crate::old_wal::segments_before;
 use crate::watch::ProgressWatch;
 use crate::{PgError, Postgres, storage, wal};
 

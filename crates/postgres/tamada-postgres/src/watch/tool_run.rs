@@ -16,8 +16,8 @@ use tokio::net::unix::pipe;
 use tokio::process::Command;
 use tokio::sync::watch;
 
-use super::tool_output::{self, Line};
 use crate::job::CancelToken;
+use crate::process::tool_output::{self, Line};
 use crate::{PgError, Postgres};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);

@@ -9,7 +9,7 @@ use tamada_wire::backup_tasks::BackupTasks;
 
 use crate::Postgres;
 use crate::inspect::history;
-use crate::skipped_timelines::TakenIds;
+use crate::timelines::skipped::TakenIds;
 
 #[derive(Default)]
 pub(crate) struct ClusterHistory {

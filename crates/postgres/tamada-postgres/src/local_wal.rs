@@ -3,13 +3,14 @@
 //! A restarted standby accepts connections as soon as it is consistent, and reports only its replay position. It may
 //! have received and acknowledged much more than that.
 
+pub mod waldump;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tamada_model::{LocalWal, Lsn, Mono, Standby, Timeline, WalPoint};
 
-use super::wal_sample::SegmentPosition;
-use super::waldump;
+use crate::inspect::wal_sample::SegmentPosition;
 use crate::{PgError, Postgres, wal};
 
 /// The startup process waits for new WAL only after it has read all local WAL. `RecoveryWalAll` is the name that
@@ -87,7 +88,7 @@ impl Postgres {
         }
     }
 
-    pub(super) async fn files_from(&self, from: Lsn) -> Result<BTreeMap<Timeline, Lsn>, PgError> {
+    pub(crate) async fn files_from(&self, from: Lsn) -> Result<BTreeMap<Timeline, Lsn>, PgError> {
         let place = self.segment_size().and_then(|size| SegmentPosition::at(from, size));
         let place = place.ok_or_else(|| {
             PgError::Misconfigured("the WAL segment size is unknown: pg_control was not read".to_owned())

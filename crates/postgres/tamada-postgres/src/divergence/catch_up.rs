@@ -11,10 +11,12 @@ use tamada_model::{
 use tamada_os::clock::{Deadline, mono};
 use tamada_pg_client::{ClientError, ConnInfo};
 
-use super::startup_process::{self, Activity};
-use super::wal_sample::{self, SegmentPosition};
-use super::{history, local_wal, replication_commands};
 use crate::connect::StatementTimeout;
+use crate::inspect::history;
+use crate::inspect::replication_commands;
+use crate::inspect::startup_process::{self, Activity};
+use crate::inspect::wal_sample::{self, SegmentPosition};
+use crate::local_wal;
 use crate::{PgError, Postgres};
 
 /// The time without progress before the first check: twice the default `wal_retrieve_retry_interval`.

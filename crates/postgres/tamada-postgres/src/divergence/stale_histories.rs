@@ -19,7 +19,7 @@ use tamada_os::clock::Deadline;
 use crate::inspect::history;
 use crate::{PgError, Postgres, wal};
 
-use super::rewind::CONTROL_TIMEOUT;
+use crate::job::rewind::CONTROL_TIMEOUT;
 
 const ASIDE: &str = ".history.aside";
 
@@ -33,7 +33,7 @@ impl Postgres {
     }
 
     /// Does nothing during a custom bootstrap, where the operator chooses the recovery target.
-    pub(super) async fn put_histories_aside_for_start(&self) -> Result<(), PgError> {
+    pub(crate) async fn put_histories_aside_for_start(&self) -> Result<(), PgError> {
         let end = self.0.data.with(|data| data.control.as_ref().and_then(end_for_start));
         let Some(end) = end.filter(|_| self.custom_start().is_none()) else { return Ok(()) };
         let beyond = self.beyond_last_fork(end).await.unwrap_or_else(|error| {
@@ -69,7 +69,7 @@ impl Postgres {
         deadline.limit(self.end_of_data(deadline)).await.flatten()
     }
 
-    pub(super) async fn restore_histories(&self) -> Result<(), PgError> {
+    pub(crate) async fn restore_histories(&self) -> Result<(), PgError> {
         const DOING: &str = "restoring a history file in";
         let files =
             self.files(|config| aside(&config.data_dir).map_err(PgError::file(DOING, &config.data_dir))).await?;
