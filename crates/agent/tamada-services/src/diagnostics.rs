@@ -155,7 +155,7 @@ impl Collector {
         let collected = cached(&self.last, inquiry, |_| reuse, Box::pin(self.collect(&layers, report, inquiry)));
         let ((problems, poolers), login, equivalence, restricted, mut collected) = tokio::join!(
             self.consoles.inspect(inquiry, report),
-            self.postgres.login_obstacle(fresh),
+            self.postgres.stalls().login_obstacle(fresh),
             self.equivalence.get(fresh),
             restricted,
             collected
@@ -201,7 +201,7 @@ impl Collector {
             equivalence: None,
             services: Vec::new(),
             login: None,
-            crash_loop: self.postgres.crash_loop(),
+            crash_loop: self.postgres.stalls().crash_loop(),
             stalled_step: waits.into_iter().flatten().find(|waiting| waiting.is_stalled()).map(ToString::to_string),
             server,
             host,
@@ -228,16 +228,17 @@ impl Collector {
     async fn hba_rules(&self, inquiry: Inquiry) -> Result<Vec<HbaRule>, String> {
         let text = self.postgres.hba().text().await;
         let reuse = |(then, rules): &ReadRules| stable_for(inquiry, rules.is_ok() && text.is_some() && *then == text);
-        let read = async { (text.clone(), self.in_turn(timeout_of(inquiry), self.postgres.hba_rules()).await) };
+        let read =
+            async { (text.clone(), self.in_turn(timeout_of(inquiry), self.postgres.inspector().hba_rules()).await) };
         cached(&self.hba_rules, inquiry, reuse, read).await.1
     }
 
     /// What this member's PostgreSQL and its host's files show.
     pub async fn local(&self, limit: Duration) -> (Result<Server, String>, Result<Host, String>) {
-        let upkeep = self.in_turn(limit, self.postgres.upkeep()).await;
+        let upkeep = self.in_turn(limit, self.postgres.inspector().upkeep()).await;
         let tls_files = upkeep.as_ref().map(|upkeep| upkeep.tls_files.clone()).unwrap_or_default();
         let events = self.events.borrow().clone();
-        let host = self.host.diagnostics(tls_files, self.postgres.postmaster_pid(), limit).await;
+        let host = self.host.diagnostics(tls_files, self.postgres.process().postmaster_pid(), limit).await;
         (upkeep.map(|upkeep| with_gaps(upkeep.server, &events)), host)
     }
 

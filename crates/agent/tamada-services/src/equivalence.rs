@@ -75,7 +75,7 @@ impl Service for Surveyor {
 
     fn has_news(&mut self, input: &Input) -> bool {
         let is_requested = self.requested.borrow_and_update().has_changed();
-        if !is_requested && self.postgres.checks_postponed_for().is_some() {
+        if !is_requested && self.postgres.lifecycle().checks_postponed_for().is_some() {
             return false;
         }
         let Some(started) = settled_server(&input.report) else { return is_requested };
@@ -87,7 +87,9 @@ impl Service for Surveyor {
         let began = clock::mono();
         let server = settled_server(&input.report);
         let surveyed = match server {
-            Some(_) => self.postgres.survey(&self.seen.1, &self.survey).await.map_err(|error| error.without_names()),
+            Some(_) => {
+                self.postgres.surveyor().survey(&self.seen.1, &self.survey).await.map_err(|error| error.without_names())
+            }
             None => Err("PostgreSQL is down, or an operation is in progress".to_owned()),
         };
         let failure = surveyed.map(|survey| self.survey = survey).err();
@@ -99,7 +101,7 @@ impl Service for Surveyor {
         let mut round = Round { problems, next: Next::Within(RETRY), ..Round::default() };
         if failure.is_none() {
             let (preloads, plugins) = (self.survey.preloads.clone(), self.survey.plugins.clone());
-            self.postgres.set_equivalence(Equivalence { differences: texts, preloads, plugins });
+            self.postgres.surveyor().set_equivalence(Equivalence { differences: texts, preloads, plugins });
             let times = |count: usize, each: Duration| each * u32::try_from(count).unwrap_or(u32::MAX);
             round.pause = times(self.survey.databases().saturating_sub(Survey::FEW_DATABASES), PAUSE_PER_DATABASE);
             let interval = INTERVAL.max(times(self.survey.databases(), INTERVAL_PER_DATABASE));
@@ -120,7 +122,7 @@ impl Service for Surveyor {
 
     async fn woken(&self) {
         let mut requested = self.requested.clone();
-        if let Some(delay) = self.postgres.checks_postponed_for() {
+        if let Some(delay) = self.postgres.lifecycle().checks_postponed_for() {
             Deadline::after(delay).limit(requested.changed()).await;
         } else if requested.changed().await.is_err() {
             std::future::pending().await

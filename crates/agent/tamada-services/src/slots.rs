@@ -61,8 +61,8 @@ impl SlotKeeper {
             let Some(plan) = self.plans.borrow_and_update().clone() else { continue };
             runner.begin_round(self.kind.name(), self.kind.longest_round());
             let created = match self.kind {
-                Kind::Physical => postgres.sync_slots(&plan).await,
-                Kind::Logical => postgres.sync_logical_slots(&plan).await,
+                Kind::Physical => postgres.slots().sync_slots(&plan).await,
+                Kind::Logical => postgres.slots().sync_logical_slots(&plan).await,
             };
             runner.end_round(self.kind.name(), Vec::new());
             self.report(created).await;

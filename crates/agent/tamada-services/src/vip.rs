@@ -147,7 +147,7 @@ impl Vips {
     /// A failure is logged, and the next reload tries again.
     fn start(&self) {
         withhold_capabilities();
-        if self.context.postgres.postmaster_pid().is_some_and(capabilities::are_held_by) {
+        if self.context.postgres.process().postmaster_pid().is_some_and(capabilities::are_held_by) {
             tracing::warn!(
                 "PostgreSQL was started before the vip section was added, and keeps CAP_NET_ADMIN and CAP_NET_RAW until \
                  it is restarted"

@@ -158,7 +158,7 @@ impl AgentHandle for ChannelHandle {
     }
 
     fn progress(&self) -> Option<Progress> {
-        self.postgres.progress()
+        self.postgres.waits().progress()
     }
 
     fn voter_problem(&self) -> Option<String> {

@@ -156,9 +156,9 @@ async fn prepare(
         // A later agent that cannot read the DCS learns from the cache whether it may stop a primary.
         configuration.save_cache();
     }
-    postgres.set_paused(checked.settings.pause);
-    postgres.record_members(&joined.cluster, checked.settings.ttl);
-    postgres.reconfigure(checked.postgres.clone(), false).await;
+    postgres.configurator().set_paused(checked.settings.pause);
+    postgres.standbys().record_members(&joined.cluster, checked.settings.ttl);
+    postgres.configurator().reconfigure(checked.postgres.clone(), false).await;
     postgres.adopt().await;
     Ok(Some(Prepared { joined, postgres, found_primary }))
 }

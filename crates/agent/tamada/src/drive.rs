@@ -144,7 +144,7 @@ impl Driver {
     fn abort_after_panic(&self) -> io::Error {
         if self.executor.postgres.role().is_primary() && !self.executor.paused {
             tracing::error!("stopping PostgreSQL immediately: the agent has failed and cannot renew the leader lock");
-            self.executor.postgres.stop_now();
+            self.executor.postgres.process().stop_now();
         }
         io::Error::other("the agent panicked; this is a bug, please report it with the message on standard error")
     }
@@ -171,7 +171,7 @@ impl Driver {
     /// Applies the dynamic configuration of a cluster that was just read, before the core decides anything.
     fn update_from_cluster(&mut self, cluster: &Arc<Cluster>, postgres: &PostgresFacts) -> Option<Exit> {
         self.executor.cluster = cluster.clone();
-        self.executor.postgres.record_members(cluster, self.configuration.checked().settings.ttl);
+        self.executor.postgres.standbys().record_members(cluster, self.configuration.checked().settings.ttl);
         self.executor.duplicates.update(cluster);
         self.executor.metrics.cluster_read(cluster, &self.executor.name);
         if !self.agent.may_reconfigure(cluster, postgres) {
@@ -224,7 +224,7 @@ impl Driver {
         let checked = self.configuration.checked();
         let settings = &checked.settings;
         self.executor.paused = settings.pause;
-        self.executor.postgres.set_paused(settings.pause);
+        self.executor.postgres.configurator().set_paused(settings.pause);
         self.executor.loop_wait = settings.loop_wait;
         self.executor.guard.set_mode(settings.guard);
         self.executor.watchdog.configure(&checked.watchdog, settings);
@@ -253,7 +253,7 @@ impl Driver {
 
     fn reconfigure_postgres(&self, force: Force) {
         let config = self.configuration.checked().postgres.clone();
-        let reconfigured = self.executor.postgres.reconfigure(config, force == Force::Yes);
+        let reconfigured = self.executor.postgres.configurator().reconfigure(config, force == Force::Yes);
         let events = self.executor.events.clone();
         // Ends when the files are written.
         tokio::spawn(async move {

@@ -119,7 +119,7 @@ impl Executor {
             Effect::Start(id, job) => self.start(id, job),
             Effect::StartTask(id, task) => self.start_task(id, task),
             Effect::Cancel(id) => self.cancel(id),
-            Effect::Fence => self.postgres.stop_now(),
+            Effect::Fence => self.postgres.process().stop_now(),
             Effect::Guard(arm) => {
                 self.guard.publish(arm);
                 self.watchdog.publish(arm);
@@ -274,13 +274,13 @@ impl Executor {
             }
             Command::FireRoleChange(role) => self.fire(Callback::OnRoleChange, role),
             Command::FireOnStart => self.fire(Callback::OnStart, postgres.role()),
-            Command::ReconnectNow => self.run_command(async move { postgres.wake_startup().await }),
+            Command::ReconnectNow => self.run_command(async move { postgres.process().wake_startup().await }),
             Command::TerminateConflicts => {
                 self.run_command(async move { postgres.terminate_conflicts_until_streaming().await })
             }
-            Command::ResumeReplay => self.change_recovery(async move { postgres.resume_replay().await }),
+            Command::ResumeReplay => self.change_recovery(async move { postgres.histories().resume_replay().await }),
             Command::MoveHistoryFilesAside => self.change_recovery(async move {
-                if let Err(error) = postgres.put_histories_aside().await {
+                if let Err(error) = postgres.histories().put_histories_aside().await {
                     tracing::error!("{}", error.with_causes());
                 }
             }),
@@ -289,13 +289,13 @@ impl Executor {
                 self.spawn(async { Event::CommandDone });
             }
             Command::SetSyncNames(names) => self.run_command(async move {
-                if let Err(error) = postgres.set_sync_names(names).await {
+                if let Err(error) = postgres.standbys().set_sync_names(names).await {
                     tracing::error!("synchronous_standby_names could not be set: {}", error.with_causes());
                 }
             }),
             Command::CheckpointAfterPromote => {
                 self.spawn(async move {
-                    let done = postgres.checkpoint_after_promote().await;
+                    let done = postgres.histories().checkpoint_after_promote().await;
                     Event::Checkpointed(done.unwrap_or(false))
                 });
                 self.spawn(async { Event::CommandDone });
@@ -306,7 +306,7 @@ impl Executor {
     /// The end of a detachment starts an HA cycle, because a new primary's first commit may wait for this standby.
     fn repoint(&self, upstream: Upstream, role: Role) {
         let (postgres, events) = (self.postgres.clone(), self.events.clone());
-        let is_awaited = upstream == Upstream::None && postgres.has_upstream() && self.cluster.sync.is_some();
+        let is_awaited = upstream == Upstream::None && postgres.startup().has_upstream() && self.cluster.sync.is_some();
         self.change_recovery(async move {
             if let Err(error) = postgres.change_upstream_by_reload(&upstream, role).await {
                 tracing::error!("could not configure PostgreSQL to follow its new upstream: {}", error.with_causes());
@@ -340,7 +340,7 @@ impl Executor {
     }
 
     fn fire(&self, callback: Callback, role: Role) {
-        self.postgres.fire(callback, role);
+        self.postgres.callbacks().fire(callback, role);
         self.spawn(async { Event::CommandDone });
     }
 }

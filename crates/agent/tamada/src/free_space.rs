@@ -38,7 +38,7 @@ fn free(file: Option<&Path>, give_up: &[String]) -> Result<FreedSpace, String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.map_err(|error| error.to_string())?.block_on(async {
         let postgres = Postgres::open(config).await.map_err(|error| error.to_string())?;
-        postgres.free_space(give_up).await.map_err(|error| error.with_causes())
+        postgres.archiver().free_space(give_up).await.map_err(|error| error.with_causes())
     })
 }
 

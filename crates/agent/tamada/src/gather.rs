@@ -88,7 +88,7 @@ pub async fn observe(
     };
     let (cluster, facts) = tokio::join!(read, probe);
     if let Ok(cluster) = &cluster {
-        postgres.set_cluster_history(cluster, &facts);
+        postgres.timelines().set_cluster_history(cluster, &facts);
     }
     Event::Observed { asked_at, cluster: cluster.map(Arc::new), postgres: facts }
 }
@@ -113,7 +113,7 @@ pub fn watch_processes(context: &Context, reports: watch::Sender<Arc<Report>>, e
     runner.spawn("postmaster-watch", (postgres.clone(), reports, events.clone()), |(postgres, reports, events)| {
         Box::pin(async move {
             loop {
-                postgres.postmaster_exit().await;
+                postgres.process().postmaster_exit().await;
                 // Health checks must not wait for the next HA cycle, which may be waiting for the DCS.
                 reports
                     .send_modify(|report| Arc::make_mut(report).postmaster_exited(postgres.state(), clock::now().mono));
@@ -124,7 +124,7 @@ pub fn watch_processes(context: &Context, reports: watch::Sender<Arc<Report>>, e
     runner.spawn("standby-watch", (postgres.clone(), events.clone()), |(postgres, events)| {
         Box::pin(async move {
             loop {
-                postgres.sync_sender_exit().await;
+                postgres.standbys().sync_sender_exit().await;
                 let Ok(()) = events.send(Event::Wake).await else { return };
             }
         })
@@ -155,7 +155,7 @@ pub async fn gather(
                 gathered.divergence.insert(target, found);
             }
             Fact::TimelineFingerprint(timeline) => {
-                let found = postgres.timeline_fingerprint(timeline).await;
+                let found = postgres.wal().timeline_fingerprint(timeline).await;
                 gathered.fingerprint = Some(found.map_err(|error| error.with_causes()));
             }
             Fact::Failsafe(query) => {
@@ -163,7 +163,7 @@ pub async fn gather(
                 gathered.failsafe_acks = Some(Box::new(FailsafeAcks { query: *query, answers }));
             }
             Fact::HistoryFile(timeline) => {
-                let found = tokio::time::timeout(leader_timeout, postgres.history_file(timeline)).await;
+                let found = tokio::time::timeout(leader_timeout, postgres.histories().history_file(timeline)).await;
                 gathered.history_file = Some(found.ok().flatten());
             }
         }
@@ -180,7 +180,7 @@ async fn divergence(
 ) -> Divergence {
     let compare = |timeout| {
         let (postgres, upstream) = (postgres.clone(), upstream.clone());
-        async move { postgres.divergence(&upstream, timeout).await }
+        async move { postgres.histories().divergence(&upstream, timeout).await }
     };
     let is_silent = |silent: &BTreeSet<_>| matches!(upstream, Upstream::Member(to) if silent.contains(&to.name));
     let was_silent = is_silent(&silent.borrow());

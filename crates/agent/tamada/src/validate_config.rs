@@ -60,7 +60,7 @@ fn host_errors(checked: &CheckedConfig, ports: ListenPorts, warnings: &mut Vec<S
         Err(error) => return vec![error.to_string()],
     };
     let errors = runtime.block_on(async {
-        warnings.extend(Postgres::check_parameters(&checked.postgres).await);
+        warnings.extend(tamada_postgres::Configurator::check_parameters(&checked.postgres).await);
         warnings.extend(vip::host_warnings(&checked.vip).await);
         let mut dcs_error = dcs_error(checked);
         // The file is often checked outside the pod whose credentials the agent will use.

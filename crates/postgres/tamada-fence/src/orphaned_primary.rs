@@ -40,7 +40,7 @@ pub async fn stop(postgres: &Postgres, fence_at: Mono, message: &str) {
     // If the server survives, the caller's next round stops it again.
     let mut stopped = pin!(postgres.run(Job::Stop(stop), JobHandle::new(State::Stopping)));
     if tokio::time::timeout(left, &mut stopped).await.is_err() {
-        postgres.stop_now();
+        postgres.process().stop_now();
         stopped.await;
     }
 }

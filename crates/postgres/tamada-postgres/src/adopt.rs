@@ -33,7 +33,7 @@ impl Postgres {
             }
             data_dir::scan(&config.data_dir, &markers)
         };
-        match self.0.disk.probes.run(TIMEOUT, scan).await {
+        match self.0.files.disk.probes.run(TIMEOUT, scan).await {
             Ok(Files::Present(contents)) => {
                 self.set_data_major(contents.major);
                 self.warn_of_fixed_target();
@@ -43,7 +43,7 @@ impl Postgres {
                 if let Err(error) = self.adopt_files(contents.recovery_configured, contents.pid_file.is_some()).await {
                     tracing::warn!("cannot read the existing configuration files: {}", error.with_causes());
                 }
-                match self.track_postmaster(contents.pid_file.as_ref()) {
+                match self.0.process.track_postmaster(contents.pid_file.as_ref()) {
                     Some(_) => self.adopt_running(&contents).await,
                     None => self.adopt_stopped(contents.recovery_configured).await,
                 }
@@ -55,7 +55,7 @@ impl Postgres {
     /// Loads the files that an earlier agent wrote. They are the active configuration even if the server refuses
     /// connections.
     async fn adopt_files(&self, is_standby: bool, has_started: bool) -> Result<(), PgError> {
-        self.load_last_good().await?;
+        self.0.configurator.load_last_good().await?;
         let markers = self.0.markers.clone();
         let kept = self.files_quick(move |_| Ok(markers.read(Marker::RestoreCommand))).await?;
         self.0.conf.with(|conf| conf.kept_restore_command = kept);
@@ -66,8 +66,7 @@ impl Postgres {
             // from the file, PostgreSQL would log at every reload that they cannot be changed without a restart.
             recovery.retain(|name, _| is_standby || name.starts_with("recovery_target"));
             let conninfo = recovery.get("primary_conninfo").map_or("", String::as_str);
-            let config = self.config();
-            self.0.source_name.with(|source_name| source_name.adopt(conninfo, &config.name));
+            self.0.source_names.adopt(conninfo);
             self.0.conf.with(|conf| conf.recovery = recovery);
         }
         // Patroni and older releases keep no record of the last start. Their file is the best evidence of it.
@@ -81,7 +80,7 @@ impl Postgres {
 
     /// A stopped former primary gets the role `demoted`, so that it is not started as a primary automatically.
     pub(crate) async fn adopt_stopped(&self, recovery_configured: bool) {
-        self.refresh_control(Deadline::after(TIMEOUT)).await;
+        self.0.wal.refresh_control(Deadline::after(TIMEOUT)).await;
         let state = self.0.data.with(|data| data.control.as_ref().map(|control| control.state));
         let readable = state.is_some_and(|state| state != ControlState::Unknown);
         self.set_state(State::Stopped);
@@ -93,8 +92,8 @@ impl Postgres {
     }
 
     async fn adopt_running(&self, contents: &Contents) {
-        self.load_leader_name().await;
-        self.refresh_control(Deadline::after(TIMEOUT)).await;
+        self.0.standbys.load_leader_name().await;
+        self.0.wal.refresh_control(Deadline::after(TIMEOUT)).await;
         self.adopt_addresses().await;
         if let Ok(Err(error)) = tokio::time::timeout(TIMEOUT, self.load_restored_access()).await {
             tracing::warn!("cannot check whether the data was restored: {}", error.with_causes());
@@ -165,7 +164,7 @@ impl Postgres {
             self.0.conf.with(|conf| conf.recovery = set.map(|(name, current)| (name, current.value)).collect());
         }
         let directories = self.files_quick(check_socket_directories).await;
-        self.converge(None).await;
+        self.0.configurator.converge(None).await;
         directories
     }
 }

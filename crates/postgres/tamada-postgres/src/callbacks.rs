@@ -10,11 +10,14 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use tamada_model::{Role, Wait};
+use tamada_process::runner::Runner;
 use tamada_process::{child, shell_words, table};
 use tokio::process::{Child, Command};
 use tokio::sync::Notify;
 
-use crate::Postgres;
+use crate::lifecycle::Lifecycle;
+use crate::supervisor::{Common, SharedConfig};
+use crate::watch::Waits;
 
 const KILL_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -40,12 +43,6 @@ impl Callback {
     }
 }
 
-#[derive(Default)]
-pub(crate) struct Callbacks {
-    events: Arc<Queue>,
-    reloads: Arc<Queue>,
-}
-
 /// Runs one process at a time, with at most one event waiting.
 #[derive(Default)]
 struct Queue {
@@ -59,13 +56,35 @@ struct QueueState {
     has_worker: bool,
 }
 
-impl Postgres {
+/// The operator's callback programs.
+#[derive(Clone)]
+pub struct Callbacks {
+    config: SharedConfig,
+    lifecycle: Lifecycle,
+    runner: Runner,
+    waits: Waits,
+    events: Arc<Queue>,
+    reloads: Arc<Queue>,
+}
+
+impl Callbacks {
+    pub(crate) fn new(common: &Common, waits: &Waits) -> Self {
+        Self {
+            config: common.config.clone(),
+            lifecycle: common.lifecycle.clone(),
+            runner: common.runner.clone(),
+            waits: waits.clone(),
+            events: Arc::default(),
+            reloads: Arc::default(),
+        }
+    }
+
     /// Runs the callback, if one is configured and no bootstrap is in progress.
     pub fn fire(&self, callback: Callback, role: Role) {
         if !self.record_callback(callback) {
             return;
         }
-        let config = self.config();
+        let config = self.config.get();
         let Some(command) = config.callbacks.get(callback.text()) else { return };
         let Some(mut argv) = shell_words::split(command).filter(|argv| !argv.is_empty()) else {
             tracing::error!("Failed to execute {command}: a quote is not closed");
@@ -75,21 +94,19 @@ impl Postgres {
         argv.extend([callback.text(), role.text(), config.scope.as_str()].map(str::to_owned));
         tracing::debug!(target: "patroni.postgresql.callback_executor", "CallbackExecutor.call({argv:?})");
         match callback {
-            Callback::OnReload => self.0.callbacks.reloads.submit(argv, self),
+            Callback::OnReload => self.reloads.submit(argv, self),
             Callback::OnStart | Callback::OnStop | Callback::OnRestart | Callback::OnRoleChange => {
-                self.0.callbacks.events.submit(argv, self);
+                self.events.submit(argv, self);
             }
         }
     }
-}
 
-impl Postgres {
     /// Records that a callback event occurred. Returns `false` during a bootstrap, when callbacks are suppressed.
     fn record_callback(&self, callback: Callback) -> bool {
-        let is_allowed = !self.0.bootstrap.with(|bootstrap| bootstrap.is_running);
+        let is_allowed = !self.lifecycle.bootstrap.with(|bootstrap| bootstrap.is_running);
         match callback {
             Callback::OnStart | Callback::OnStop | Callback::OnRestart | Callback::OnRoleChange => {
-                self.0.lifecycle.with(|lifecycle| lifecycle.callback_called |= is_allowed);
+                self.lifecycle.with(|lifecycle| lifecycle.callback_called |= is_allowed);
             }
             Callback::OnReload => {}
         }
@@ -98,21 +115,21 @@ impl Postgres {
 }
 
 impl Queue {
-    fn submit(self: &Arc<Self>, argv: Vec<String>, postgres: &Postgres) {
+    fn submit(self: &Arc<Self>, argv: Vec<String>, callbacks: &Callbacks) {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         state.waiting = Some(argv);
         self.changed.notify_one();
         if !state.has_worker {
             state.has_worker = true;
             // The runner restarts a worker that panics, so `has_worker` stays true.
-            postgres.runner().spawn("callbacks", (Arc::clone(self), postgres.clone()), |(queue, postgres)| {
-                Box::pin(queue.run_worker(postgres))
+            callbacks.runner.spawn("callbacks", (Arc::clone(self), callbacks.waits.clone()), |(queue, waits)| {
+                Box::pin(queue.run_worker(waits))
             });
         }
     }
 
     /// Runs until no event is waiting and no callback is running.
-    async fn run_worker(&self, postgres: &Postgres) {
+    async fn run_worker(&self, waits: &Waits) {
         let mut running: Option<(Child, Vec<String>)> = None;
         loop {
             if let Some(argv) = self.take() {
@@ -132,7 +149,7 @@ impl Queue {
             tokio::select! {
                 _ = child.wait() => running = None,
                 // This wait has no limit, because a callback may run for as long as the role lasts.
-                _ = postgres.program_stalls(pid, Wait::Callback) => {}
+                _ = waits.program_stalls(pid, Wait::Callback) => {}
                 () = self.changed.notified() => {}
             }
         }

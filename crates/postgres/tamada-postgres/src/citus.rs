@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use postgres_protocol::escape::{escape_identifier, escape_literal};
 use tamada_model::citus::{COORDINATOR, Node, NodeAddress, NodeChange, NodeRole};
-use tamada_model::{PostgresConfig, Slot, SlotPlan, SlotServerRole};
+use tamada_model::{PostgresConfig, Slot};
 use tamada_pg_client::dsn::Dsn;
 use tamada_pg_client::{Client, Row};
 
@@ -50,12 +50,6 @@ impl Postgres {
         Ok(client)
     }
 
-    /// The slots that the plan applies to. Citus drops its own on a primary, but not on a former one.
-    pub(crate) fn without_citus_slots(&self, plan: &SlotPlan, slots: &[Slot]) -> Vec<Slot> {
-        let (config, is_primary) = (self.config(), plan.place == SlotServerRole::Primary);
-        slots.iter().filter(|slot| !(is_primary && is_shard_transfer_slot(&config, slot))).cloned().collect()
-    }
-
     /// Terminates the earlier session. A backend whose client has gone keeps its locks until its statement ends.
     pub async fn citus_session(&self, database: &str) -> Result<CitusSession, PgError> {
         let mut session =
@@ -85,7 +79,7 @@ fn authinfo(config: &PostgresConfig) -> Dsn {
 }
 
 /// Whether Citus has created the slot to move or split a shard.
-fn is_shard_transfer_slot(config: &PostgresConfig, slot: &Slot) -> bool {
+pub(crate) fn is_shard_transfer_slot(config: &PostgresConfig, slot: &Slot) -> bool {
     let kinds = [("citus_shard_move_slot_", "pgoutput"), ("citus_shard_split_slot_", "citus")];
     config.citus.as_ref().is_some_and(|citus| slot.database.as_ref() == Some(&citus.database))
         && kinds.iter().any(|(prefix, plugin)| slot.name.starts_with(prefix) && slot.plugin.as_deref() == Some(plugin))

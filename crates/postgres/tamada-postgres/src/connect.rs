@@ -10,13 +10,15 @@ use tamada_pg_client::{Client, Host, Target};
 use tokio::sync::watch;
 
 use crate::address::{Addresses, Protocol};
+use crate::connect::heartbeat::Heartbeat;
 use crate::disk::FileOps;
 use crate::guarded::Guarded;
 use crate::passwords::FormerLogins;
 use crate::process::pid_file;
 use crate::process::postmaster::Postmaster;
 use crate::roles::access::RestoredAccess;
-use crate::state::DataState;
+use crate::stall::Logins;
+use crate::state::{DataState, ServerState};
 use crate::supervisor::{SharedConfig, sockets};
 use crate::tools::Tools;
 use crate::{PgError, session_settings};
@@ -43,7 +45,9 @@ pub(crate) struct Connector {
     config: SharedConfig,
     tools: Tools,
     pub files: FileOps,
+    server: Guarded<ServerState>,
     data: Guarded<DataState>,
+    heartbeat: Arc<Heartbeat>,
     postmaster: watch::Receiver<Option<Arc<Postmaster>>>,
     /// Set before a start, and at adoption.
     pub addresses: Guarded<Addresses>,
@@ -58,6 +62,7 @@ impl Connector {
         config: &SharedConfig,
         tools: &Tools,
         files: &FileOps,
+        server: &Guarded<ServerState>,
         data: &Guarded<DataState>,
         postmaster: watch::Receiver<Option<Arc<Postmaster>>>,
     ) -> Self {
@@ -66,7 +71,9 @@ impl Connector {
             config: config.clone(),
             tools: tools.clone(),
             files: files.clone(),
+            server: server.clone(),
             data: data.clone(),
+            heartbeat: Arc::default(),
             postmaster,
             addresses: Guarded::new(Addresses::new(&first, sockets(&first))),
             restored_access: Guarded::default(),
@@ -179,6 +186,19 @@ impl Connector {
     pub async fn connect_replication_to(&self, host: &str, port: u16) -> Result<Client, PgError> {
         let config = self.config.get();
         connect(&Target { host: Host::new(host), port, ..replication_target(&config, &config.replication) }).await
+    }
+
+    pub(crate) fn running_postmaster(&self) -> Result<Arc<Postmaster>, PgError> {
+        self.postmaster().ok_or_else(|| PgError::Misconfigured("PostgreSQL is not running".to_owned()))
+    }
+
+    /// Fails while another login would only add a waiting backend, or a line to the server's log.
+    pub(crate) fn check_login_is_useful(&self) -> Result<(), PgError> {
+        self.logins().with(|logins| logins.check_is_useful())
+    }
+
+    pub(crate) fn logins(&self) -> Guarded<Logins> {
+        self.server.with(|server| server.logins.clone())
     }
 }
 

@@ -19,12 +19,12 @@ const QUICK_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct FileOps {
     config: SharedConfig,
     pub disk: Arc<Disk>,
-    watches: Arc<Watches>,
+    pub watches: Arc<Watches>,
 }
 
 impl FileOps {
-    pub fn new(config: &SharedConfig, disk: &Arc<Disk>, watches: &Arc<Watches>) -> Self {
-        Self { config: config.clone(), disk: Arc::clone(disk), watches: Arc::clone(watches) }
+    pub fn new(config: &SharedConfig) -> Self {
+        Self { config: config.clone(), disk: Arc::default(), watches: Arc::default() }
     }
 
     pub fn data_dir(&self) -> PathBuf {

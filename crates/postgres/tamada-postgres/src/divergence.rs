@@ -11,6 +11,7 @@ pub(crate) mod stale_histories;
 mod wal_bytes;
 
 use std::cmp::Ordering;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_model::{
@@ -20,11 +21,20 @@ use tamada_model::{
 use tamada_os::clock::Deadline;
 use tamada_pg_client::Client;
 
-use crate::connect::StatementTimeout;
+use crate::PgError;
+use crate::configure::Configurator;
+use crate::connect::{Connector, StatementTimeout};
+use crate::disk::FileOps;
+use crate::guarded::Guarded;
 use crate::inspect::data_dir::has_backup_label;
 use crate::inspect::{control, history, monitor, replication_commands, timeline_fingerprint};
-use crate::local_wal::waldump;
-use crate::{PgError, Postgres};
+use crate::lifecycle::Lifecycle;
+use crate::local_wal::{WalReader, waldump};
+use crate::markers::Markers;
+use crate::process::ServerProcess;
+use crate::state::{ConfState, DataState};
+use crate::supervisor::{Common, SharedConfig};
+use crate::watch::{StartupWatch, Waits};
 
 /// Every checkpoint record is at least this long, and has its checksum within these bytes.
 const CHECKPOINT_LENGTH: u64 = 112;
@@ -54,7 +64,54 @@ pub(crate) struct LeaderPosition {
     not_ready: Option<String>,
 }
 
-impl Postgres {
+/// Compares this member's history with the leader's, and finds out whether it can still catch up.
+#[derive(Clone)]
+pub struct Histories {
+    config: SharedConfig,
+    markers: Markers,
+    files: FileOps,
+    connector: Connector,
+    lifecycle: Lifecycle,
+    data: Guarded<DataState>,
+    conf: Guarded<ConfState>,
+    process: ServerProcess,
+    wal: WalReader,
+    waits: Waits,
+    configurator: Configurator,
+    startup: StartupWatch,
+    /// Held while the flag file of the implied `restore_command` is created or removed.
+    changing_wal_flag: Arc<tokio::sync::Mutex<()>>,
+    /// Set by a clone from the repository, and cleared when the standby streams. Meanwhile no second one is tried.
+    pub(crate) has_unproven_clone: Guarded<bool>,
+}
+
+impl Histories {
+    pub(crate) fn new(
+        common: &Common,
+        process: &ServerProcess,
+        wal: &WalReader,
+        waits: &Waits,
+        configurator: &Configurator,
+        startup: &StartupWatch,
+    ) -> Self {
+        Self {
+            config: common.config.clone(),
+            markers: common.markers.clone(),
+            files: common.files.clone(),
+            connector: common.connector.clone(),
+            lifecycle: common.lifecycle.clone(),
+            data: common.data.clone(),
+            conf: common.conf.clone(),
+            process: process.clone(),
+            wal: wal.clone(),
+            waits: waits.clone(),
+            configurator: configurator.clone(),
+            startup: startup.clone(),
+            changing_wal_flag: Arc::default(),
+            has_unproven_clone: Guarded::default(),
+        }
+    }
+
     pub async fn divergence(&self, leader: &Upstream, timeout: Duration) -> Divergence {
         match self.compare(leader, Deadline::after(timeout)).await {
             Ok(comparison) => Divergence::Compared(Box::new(comparison)),
@@ -71,7 +128,7 @@ impl Postgres {
             }
             Err(unread) => return Err(unread),
         };
-        let local_fingerprint = read_local(deadline, self.timeline_fingerprint(newest)).await?;
+        let local_fingerprint = read_local(deadline, self.wal.timeline_fingerprint(newest)).await?;
         let (leader, session) = read_leader(deadline, self.leader_position(upstream, local.timeline)).await?;
         if read_local(deadline, self.has_unreplayed_wal_past_fork(&local, &leader)).await? {
             return Err(ReadError::Local("local WAL past the leader's fork point is not replayed yet".to_owned()));
@@ -81,7 +138,7 @@ impl Postgres {
         let end = if local.in_recovery || local.timeline >= leader.timeline {
             None
         } else {
-            let end = waldump::checkpoint_end(self, local.timeline, local.lsn);
+            let end = waldump::checkpoint_end(&self.wal, local.timeline, local.lsn);
             read_local(deadline, async { Ok(end.await) }).await?
         };
         let last_wal = match &local_history {
@@ -131,7 +188,7 @@ impl Postgres {
     ) -> Result<bool, PgError> {
         let mut ours = Vec::new();
         for timeline in (replayed.number().max(2)..=newest.number()).filter_map(Timeline::new) {
-            match self.timeline_fingerprint(timeline).await? {
+            match self.wal.timeline_fingerprint(timeline).await? {
                 None if timeline == replayed => return Ok(false),
                 found => ours.extend(found),
             }
@@ -141,7 +198,7 @@ impl Postgres {
         }
         let Some((host, port)) = self.resolve_host(leader).await else { return Ok(false) };
         let sql = format!("SELECT encode(pg_read_binary_file('{}'), 'escape')", timeline_fingerprint::FILE);
-        let saved = self.0.connector.connect_to(&host, port).await?.query_row(&sql).await?.text(0);
+        let saved = self.connector.connect_to(&host, port).await?.query_row(&sql).await?.text(0);
         let theirs = timeline_fingerprint::parse_saved(&saved);
         Ok(ours.iter().all(|fingerprint| theirs.contains(fingerprint)))
     }
@@ -159,7 +216,7 @@ impl Postgres {
     ) -> Result<bool, PgError> {
         let forks = leader.history.iter().flat_map(Lineage::switch_points);
         let forks = forks.filter(|fork| local.end.is_none_or(|end| end > fork.lsn));
-        let passed = self.first_fork_with_wal_past_it(local.point(), forks.copied().collect()).await;
+        let passed = self.wal.first_fork_with_wal_past_it(local.point(), forks.copied().collect()).await;
         Ok(passed?.is_some())
     }
 
@@ -167,7 +224,7 @@ impl Postgres {
         match local.end {
             Some(end) => Ok(end > leader.lsn),
             None if local.lsn > leader.lsn => Ok(true),
-            None => self.has_wal_from(leader.timeline, leader.lsn).await,
+            None => self.wal.has_wal_from(leader.timeline, leader.lsn).await,
         }
     }
 
@@ -179,17 +236,17 @@ impl Postgres {
             Some((newest, None)) => Ok(Some(newest)),
             Some((_, Some(_))) | None => Ok(history::lineage(&config.data_dir, end.timeline)),
         };
-        let history = self.files_quick(target).await?;
+        let history = self.files.run_quick(target).await?;
         Ok((local, history.as_ref().map_or(end.timeline, Lineage::timeline), history))
     }
 
     async fn local_position(&self, deadline: Deadline) -> Result<LocalPosition, PgError> {
-        if self.discover().await?.is_none() {
+        if self.process.discover().await?.is_none() {
             return self.position_in_control(deadline).await;
         }
         match self.position_of_standby().await {
             Ok(local) => Ok(local),
-            Err(_) if self.state().is_starting() => {
+            Err(_) if self.lifecycle.state().is_starting() => {
                 tracing::info!("PostgreSQL is still starting, will use pg_controldata as a fallback");
                 self.position_in_control(deadline).await
             }
@@ -200,12 +257,12 @@ impl Postgres {
     /// Reads the position before the timeline. In the other order, a standby that switches to the leader's timeline
     /// between the two queries would seem to have passed the fork on the old timeline.
     async fn position_of_standby(&self) -> Result<LocalPosition, PgError> {
-        let mut turn = self.heartbeat(self.running_postmaster()?.pid).await?;
+        let mut turn = self.connector.heartbeat(self.connector.running_postmaster()?.pid).await?;
         let live = monitor::query(&mut turn.client).await?;
         turn.keep();
         let replayed = live.standby().and_then(|standby| standby.replayed);
         let lsn = replayed.ok_or_else(|| impossible("PostgreSQL runs as a primary"))?;
-        let timeline = self.replayed_timeline().await?;
+        let timeline = self.wal.replayed_timeline().await?;
         let has_read_all_wal = live.standby().is_some_and(|standby| standby.local_wal == LocalWal::Replayed);
         Ok(LocalPosition {
             timeline,
@@ -217,9 +274,9 @@ impl Postgres {
     }
 
     async fn position_in_control(&self, deadline: Deadline) -> Result<LocalPosition, PgError> {
-        self.refresh_control(deadline).await;
+        self.wal.refresh_control(deadline).await;
         let control =
-            self.0.data.with(|data| data.control.clone()).ok_or_else(|| impossible("pg_control could not be read"))?;
+            self.data.with(|data| data.control.clone()).ok_or_else(|| impossible("pg_control could not be read"))?;
         let recovered = control.min_recovery_end_timeline.filter(|_| !control.min_recovery_end.is_zero());
         let standby = matches!(control.state, ControlState::ShutDownInRecovery | ControlState::InArchiveRecovery);
         match (control.state, recovered) {
@@ -227,7 +284,7 @@ impl Postgres {
                 // Until rewound data is consistent, the minimum recovery point may lie in WAL that has not arrived, and
                 // the local file holds other data there. So only the checkpoint counts as written. While `backup_label`
                 // exists, not even that does: pg_rewind copies `pg_control` after the WAL.
-                let rewound = self.files_quick(|config| Ok(has_backup_label(&config.data_dir))).await?;
+                let rewound = self.files.run_quick(|config| Ok(has_backup_label(&config.data_dir))).await?;
                 let lsn = control.min_recovery_end;
                 let written = match control::value(&control, "Backup start location") {
                     _ if rewound => Lsn::ZERO,
@@ -274,7 +331,7 @@ impl Postgres {
         if self.may_target_skipped_timeline(end, theirs).await {
             return Some(StaleHistoryFile::Followed);
         }
-        let found = self.files_quick(move |config| Ok(history::newest_after(&config.data_dir, end))).await;
+        let found = self.files.run_quick(move |config| Ok(history::newest_after(&config.data_dir, end))).await;
         let (file, Some(how)) = found.ok()?? else { return None };
         let hides = match file.timeline().cmp(&leader.timeline) {
             Ordering::Greater => true,
@@ -291,13 +348,13 @@ impl Postgres {
                     let can_be_set_aside = stale_histories::can_be_set_aside(&config.data_dir, file.timeline());
                     can_be_set_aside.map_err(PgError::file("looking for WAL in", &config.data_dir))
                 };
-                self.files_quick(can_be_set_aside).await.ok()?.then_some(how)
+                self.files.run_quick(can_be_set_aside).await.ok()?.then_some(how)
             }
         }
     }
 
     pub(crate) async fn local_history(&self, timeline: Timeline) -> Option<Lineage> {
-        self.files_quick(move |config| Ok(history::lineage(&config.data_dir, timeline))).await.ok()?
+        self.files.run_quick(move |config| Ok(history::lineage(&config.data_dir, timeline))).await.ok()?
     }
 
     /// Checks `pg_is_in_recovery()` first, so that a server that is promoted between the two queries shows its new
@@ -313,7 +370,7 @@ impl Postgres {
         let (host, port) =
             self.resolve_host(leader).await.ok_or_else(|| impossible("the leader has no connection address"))?;
         let (recovery, replication) =
-            tokio::join!(self.is_in_recovery(&host, port), self.0.connector.connect_replication_to(&host, port));
+            tokio::join!(self.is_in_recovery(&host, port), self.connector.connect_replication_to(&host, port));
         let not_ready = match &recovery {
             Ok((false, _)) => None,
             Ok((true, _)) => {
@@ -325,7 +382,7 @@ impl Postgres {
         let mut replication = replication?;
         let identity = replication_commands::identify(&mut replication).await?;
         if let Some((ours, theirs)) =
-            self.0.data.with(|data| data.system_id).zip(identity.system_id).filter(|(ours, theirs)| ours != theirs)
+            self.data.with(|data| data.system_id).zip(identity.system_id).filter(|(ours, theirs)| ours != theirs)
         {
             return Err(impossible(&format!("system ID mismatch: the leader has {theirs}, this member has {ours}")));
         }
@@ -345,8 +402,8 @@ impl Postgres {
         }
         let mut checks = tokio::task::JoinSet::new();
         for host in named {
-            let postgres = self.clone();
-            checks.spawn(async move { (postgres.is_in_recovery(&host, port).await, host) });
+            let histories = self.clone();
+            checks.spawn(async move { (histories.is_in_recovery(&host, port).await, host) });
         }
         let mut standby = None;
         while let Some(answer) = checks.join_next().await {
@@ -360,7 +417,7 @@ impl Postgres {
     }
 
     async fn is_in_recovery(&self, host: &str, port: u16) -> Result<(bool, Client), PgError> {
-        let mut session = self.0.connector.connect_to(host, port).await?;
+        let mut session = self.connector.connect_to(host, port).await?;
         Ok((session.query_row("SELECT pg_is_in_recovery()").await?.boolean(0), session))
     }
 
@@ -391,7 +448,7 @@ impl Postgres {
 
     /// The local history file of `timeline`, with what the last recovery from the archive brought back.
     pub async fn history_file(&self, timeline: Timeline) -> Option<HistoryFile> {
-        let read = self.files_quick(move |config| {
+        let read = self.files.run_quick(move |config| {
             let file = history::read(&config.data_dir, timeline);
             Ok(file.map(|file| crate::recovered::annotate(&config.data_dir, file)))
         });
@@ -401,13 +458,13 @@ impl Postgres {
     /// Returns whether `pg_control` shows the current timeline, after running a CHECKPOINT if it does not. Until then
     /// no member can be rewound from this one.
     pub async fn checkpoint_after_promote(&self) -> Result<bool, PgError> {
-        let mut client = self.0.connector.connect_locally("heartbeat", StatementTimeout::Unlimited).await?;
+        let mut client = self.connector.connect_locally("heartbeat", StatementTimeout::Unlimited).await?;
         let sql = "SELECT ('x' || substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8))::bit(32)::int = timeline_id \
                    FROM pg_control_checkpoint() WHERE NOT pg_is_in_recovery()";
         if client.query_row(sql).await?.boolean(0) {
             return Ok(true);
         }
-        self.await_checkpoint(client.query("CHECKPOINT")).await?;
+        self.waits.await_checkpoint(client.query("CHECKPOINT")).await?;
         Ok(client.query_row(sql).await?.boolean(0))
     }
 
@@ -415,7 +472,7 @@ impl Postgres {
     pub async fn resume_replay(&self) {
         tracing::info!("Resuming paused WAL replay for PostgreSQL 14+");
         let resumed = async {
-            let mut client = self.0.connector.connect_locally("heartbeat", StatementTimeout::Short).await?;
+            let mut client = self.connector.connect_locally("heartbeat", StatementTimeout::Short).await?;
             client.query("SELECT pg_wal_replay_resume()").await.map_err(PgError::from)
         };
         if let Err(error) = resumed.await {

@@ -13,8 +13,10 @@ use tamada_model::{Code, Equivalence, PgMajor};
 use tamada_os::clock::Deadline;
 use tamada_pg_client::Client;
 
-use crate::connect::StatementTimeout;
-use crate::{PgError, Postgres};
+use crate::PgError;
+use crate::connect::{Connector, StatementTimeout};
+use crate::guarded::Guarded;
+use crate::supervisor::{Common, SharedConfig};
 use collations::Database;
 pub use libraries::ClusterLibraries;
 
@@ -93,16 +95,33 @@ struct Omission {
     is_due_to_hba: bool,
 }
 
-impl Postgres {
+/// Surveys what this member's databases need, and what its host has.
+#[derive(Clone)]
+pub struct Surveyor {
+    config: SharedConfig,
+    connector: Connector,
+    /// Replaced after each survey. If stale, a tie in the leader race is broken the wrong way.
+    equivalence: Guarded<Option<Arc<Equivalence>>>,
+}
+
+impl Surveyor {
+    pub(crate) fn new(common: &Common) -> Self {
+        Self { config: common.config.clone(), connector: common.connector.clone(), equivalence: Guarded::default() }
+    }
+
     /// Later probes report this. It outlasts a restart, which changes no package.
     pub fn set_equivalence(&self, equivalence: Equivalence) {
-        self.0.equivalence.set(Some(Arc::new(equivalence)));
+        self.equivalence.set(Some(Arc::new(equivalence)));
+    }
+
+    pub(crate) fn equivalence(&self) -> Option<Arc<Equivalence>> {
+        self.equivalence.get()
     }
 
     /// Connects to one database after the other.
     pub async fn survey(&self, cluster: &ClusterLibraries, before: &Survey) -> Result<Survey, PgError> {
         self.visit_all(cluster, before).await.or_else(|error| {
-            let unmet = libraries::named_in(error, &format!("the database {}", self.config().database))?;
+            let unmet = libraries::named_in(error, &format!("the database {}", self.config.get().database))?;
             let (preloads, plugins) = (before.preloads.clone(), before.plugins.clone());
             Ok(Survey { of_server: unmet, preloads, plugins, ..Survey::default() })
         })
@@ -176,14 +195,14 @@ impl Postgres {
     }
 
     async fn survey_session(&self, database: Option<&str>) -> Result<Client, PgError> {
-        self.check_login_is_useful()?;
-        let connector = &self.0.connector;
+        self.connector.check_login_is_useful()?;
+        let connector = &self.connector;
         let mut target = connector.local_target("equivalence", StatementTimeout::Short, database);
         target.options.push_str(OPTIONS);
         if connector.major() >= PgMajor::of(17) {
             target.options.push_str(" -c event_triggers=off");
         }
-        Box::pin(connector.log_in(target, &self.config().superuser.former_passwords)).await
+        Box::pin(connector.log_in(target, &self.config.get().superuser.former_passwords)).await
     }
 }
 

@@ -3,20 +3,30 @@
 //! This crate knows nothing about the DCS, leases or other agents, and makes no decision that could lose data: the core
 //! decides, and this crate executes. Any operation may be interrupted, and the next probe finds the state that it left.
 //!
-//! | Topic | Files |
-//! |---|---|
-//! | what is remembered, and until when | `state.rs` |
-//! | what a probe reports | `probe.rs`, `inspect/` |
-//! | how a hung disk or server is noticed | `stall/` |
-//! | how a server is started, stopped, cloned and rewound | `job/` |
-//! | what ends a step that makes no progress | `watch.rs` |
-//! | what is written to `postgresql.conf` | `configure/` |
-//! | how an interrupted clone or rewind is detected | `markers.rs` |
-//! | how the agent logs in to restored data, and sets its roles | `roles/` |
-//! | backups, and what a repository holds | [`PgBackRest`] |
-//! | the status of `pg_hba.conf`, and the checks before a change | [`hba::Hba`] |
-//! | the steps of a major upgrade | [`MajorUpgrade`] |
-//! | which files a clone or rewind may remove | `storage/` |
+//! [`Postgres`] has the probe and the jobs. Each other topic has a type that owns its state; `supervisor.rs` builds them.
+//!
+//! | Topic | Files | Type |
+//! |---|---|---|
+//! | what several topics remember, and until when | `state.rs` | |
+//! | what a probe reports | `probe.rs` | [`Postgres`] |
+//! | how a server is started, stopped, cloned and rewound | `job/` | [`Postgres`] |
+//! | how an interrupted clone or rewind is detected | `markers.rs` | `Markers` |
+//! | how the agent logs in, also to restored data | `connect.rs`, `roles/` | `Connector` |
+//! | finding and fencing the postmaster | `process/` | `ServerProcess` |
+//! | how a hung disk or server is noticed | `stall/` | `Stalls` |
+//! | what ends a step that makes no progress | `watch.rs` | `Waits`, `StartupWatch` |
+//! | what is written to `postgresql.conf` | `configure/` | [`Configurator`] |
+//! | the synchronous standbys | `synchronous.rs` | `SyncStandbys` |
+//! | replication slots | `slots.rs` | `Slots` |
+//! | the local WAL and `pg_control` | `local_wal.rs` | `WalReader` |
+//! | whether this member has diverged, or cannot catch up | `divergence.rs` | `Histories` |
+//! | which ID a promotion takes | `timelines.rs` | `Timelines` |
+//! | WAL that is not archived yet | `archiver.rs` | `Archiver` |
+//! | what `doctor` examines | `inspect/` | `Inspector` |
+//! | backups, and what a repository holds | `pgbackrest.rs` | [`PgBackRest`] |
+//! | the status of `pg_hba.conf`, and the checks before a change | `hba/` | [`hba::Hba`] |
+//! | the steps of a major upgrade | `upgrade.rs` | [`MajorUpgrade`] |
+//! | which files a clone or rewind may remove | `storage/` | |
 
 mod address;
 mod adopt;
@@ -68,6 +78,7 @@ mod watch;
 pub use archiver::old_wal::{FreedSpace, WalUsage, kept_wal_directories};
 pub use callbacks::Callback;
 pub use citus::CitusSession;
+pub use configure::Configurator;
 pub use configure::files::setting as append_setting;
 pub use copy::{CopyProgress, RestoredCopy, Verified};
 pub use equivalence::{ClusterLibraries, Survey, UnmetNeed};

@@ -2,32 +2,22 @@
 //!
 //! A timeout is a result too: a hung server is reported as not responding, and a hung volume as an overdue read.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tamada_model::{
-    BootstrapMethod, DataDir, DataDirInfo, Lineage, Live, MethodStatus, PendingNames, PgMajor, PostgresFacts, Probe,
-    Process, RecoveryStatus, State, Timeline, TimelineFingerprint, UpgradeStage,
+    BootstrapMethod, DataDir, DataDirInfo, Lineage, Live, MethodStatus, PendingNames, PostgresFacts, Probe, Process,
+    RecoveryStatus, State, Timeline, TimelineFingerprint, UpgradeStage,
 };
 use tamada_os::clock::{Deadline, mono};
 use tamada_pg_client::ClientError;
-use tamada_process::child;
-use tamada_process::child::ChildError;
 
 use crate::configure::converge;
 use crate::inspect::data_dir::{self, Contents, Files};
-use crate::inspect::{control, history, monitor, replication_commands, timeline_fingerprint};
+use crate::inspect::{control, history, monitor, timeline_fingerprint};
 use crate::process::pid_file::Status;
 use crate::process::postmaster::Postmaster;
-use crate::state::Lifecycle;
-use crate::synchronous::sender_names::Local;
-use crate::tools::Tool;
+use crate::state::LifecycleState;
 use crate::{PgError, Postgres, bootstrap_record, wal};
-
-/// The fingerprint is read from two small files.
-const FINGERPRINT_TIMEOUT: Duration = Duration::from_secs(1);
-/// For a read that only saves a connection or a process.
-const SHORTCUT_TIMEOUT: Duration = Duration::from_millis(50);
 
 const TIMED_OUT: &str = "timed out";
 
@@ -77,19 +67,19 @@ impl Postgres {
         let answers = self.query_server(status, options.leader_timeline, deadline).await;
         self.update_start_state(&answers).await;
         if let (Some(fingerprint), DataDir::DataDirInfo(_)) = (fingerprint, &data) {
-            self.converge_if_needed(fingerprint);
+            self.0.configurator.converge_if_needed(fingerprint);
         }
         let data = self.with_fingerprint(data, &answers, disk_deadline).await;
-        let can_rewind = self.can_rewind(deadline).await;
-        let standstill = self.standstill(&answers);
-        self.follow_missing_wal(&answers);
+        let can_rewind = self.0.wal.can_rewind(deadline).await;
+        let standstill = self.0.histories.standstill(&answers);
+        self.0.histories.follow_missing_wal(&answers);
         self.end_abandoned_receiver(&answers);
-        let former_name = self.former_name();
+        let former_name = self.0.standbys.former_name();
         let primary = answers.live().filter(|live| live.is_primary());
-        let mut overdue = self.0.stall.overdue(primary.map(Live::wal_position));
-        self.start_stall_checks(primary);
-        let logged_in_at = self.check_service(&answers, !process.is_running(), &mut overdue).await;
-        if primary.is_some() && deadline.limit(self.shut_out_diverged_standbys()).await.is_none() {
+        let mut overdue = self.0.stalls.overdue(primary.map(Live::wal_position));
+        self.0.stalls.start_stall_checks(primary);
+        let logged_in_at = self.0.stalls.check_service(&answers, !process.is_running(), &mut overdue).await;
+        if primary.is_some() && deadline.limit(self.0.standbys.shut_out_diverged_standbys()).await.is_none() {
             tracing::warn!("disconnecting diverged standbys after a promotion timed out, will retry");
         }
         if needs_post_bootstrap && primary.is_some() {
@@ -100,9 +90,11 @@ impl Postgres {
         {
             self.converge_restored_roles(live, options.leader_timeline);
         }
-        let waits = self.update_watches(&answers);
-        let outdated_binary = self.outdated_binary();
-        let Lifecycle { role, state, callback_called, .. } = self.0.lifecycle.get();
+        self.0.startup.watch_startup_process(&answers);
+        self.0.archiver.archive_kept_wal_in_background(&answers);
+        let waits = self.0.waits.update(&answers);
+        let outdated_binary = self.0.process.outdated_binary();
+        let LifecycleState { role, state, callback_called, .. } = self.0.lifecycle.get();
         let (pending_restart, pending) = self.0.conf.with(|conf| (conf.pending_restart.clone(), conf.pending.all()));
         let (refused_slots, copied_slots) = self
             .0
@@ -116,7 +108,7 @@ impl Postgres {
             probe: answers,
             overdue,
             logged_in_at,
-            logins_fail: self.logins_fail(),
+            logins_fail: self.0.stalls.logins_fail(),
             state,
             role,
             pending_restart: pending_restart.into_iter().chain(outdated_binary).collect(),
@@ -129,15 +121,15 @@ impl Postgres {
             copied_slots,
             former_name,
             upgrade,
-            equivalence: self.0.equivalence.get(),
-            stopped_recovery: self.0.bootstrap.with(|bootstrap| bootstrap.stopped_recovery.clone()),
+            equivalence: self.0.surveyor.equivalence(),
+            stopped_recovery: self.0.lifecycle.bootstrap.with(|bootstrap| bootstrap.stopped_recovery.clone()),
         }
     }
 
     /// A server that has made no progress for a while gets a quarter of the time. Otherwise each HA cycle would take
     /// the whole timeout, and leave too little of a short lease to renew it and to ask the other members.
     fn probe_timeout(&self, timeout: Duration) -> Duration {
-        let is_stalled = self.0.stall.overdue(None).iter().any(|check| check.waited >= timeout * 2);
+        let is_stalled = self.0.stalls.overdue(None).iter().any(|check| check.waited >= timeout * 2);
         if is_stalled && self.postmaster().is_some() { timeout / 4 } else { timeout }
     }
 
@@ -150,13 +142,13 @@ impl Postgres {
         let (config, markers) = (self.config(), self.0.markers.clone());
         let watched = self.0.conf.with(|conf| conf.schedule.watched());
         let upgrade = self.upgrade().seen.clone();
-        let read = self.0.stall.timed_scan(&self.data_dir(), move || {
+        let read = self.0.stalls.timed_scan(&self.data_dir(), move || {
             upgrade.refresh(&config.data_dir);
             let files = data_dir::scan(&config.data_dir, &markers);
             let tablespaces = crate::storage::locations::linked(&config.data_dir);
             (files, bootstrap_record::method(&config), tablespaces, converge::fingerprint(&watched))
         });
-        match self.0.disk.probes.run(timeout, read).await {
+        match self.0.files.disk.probes.run(timeout, read).await {
             Ok((Files::Present(contents), method, tablespaces, fingerprint)) => {
                 self.record_tablespaces(tablespaces);
                 let pid = contents.pid_file.as_ref().map(|file| file.pid);
@@ -181,13 +173,13 @@ impl Postgres {
         deadline: Deadline,
     ) -> (DataDir, Process, Status) {
         self.set_data_major(contents.major);
-        let postmaster = self.track_postmaster(contents.pid_file.as_ref());
+        let postmaster = self.0.process.track_postmaster(contents.pid_file.as_ref());
         let fresh = postmaster.is_none();
         // These stages rename `pg_control`.
         let is_in_flux =
             self.upgrade().seen.is_at(UpgradeStage::Building) || self.upgrade().seen.is_at(UpgradeStage::Exchanging);
         if !is_in_flux && (fresh || self.0.data.with(|data| data.control.is_none())) {
-            self.refresh_control(deadline).await;
+            self.0.wal.refresh_control(deadline).await;
         }
         // After a crash, the file describes the previous postmaster until the new one replaces it.
         let pid_file = contents.pid_file.as_ref().filter(|file| postmaster.is_some_and(|known| known.pid == file.pid));
@@ -227,7 +219,7 @@ impl Postgres {
             let newest = history::newest(&config.data_dir, from);
             (Some(newest), config.pgbackrest.is_none() && wal::is_done(&config.data_dir, &history::file_name(newest)))
         };
-        self.0.disk.probes.run(deadline.left() / 2, read).await.unwrap_or_default()
+        self.0.files.disk.probes.run(deadline.left() / 2, read).await.unwrap_or_default()
     }
 
     /// Adds the timeline's history and fingerprint. The fingerprint is cached once it has been found.
@@ -246,7 +238,7 @@ impl Postgres {
             (None, Some(segment_size)) if timeline != Timeline::FIRST => {
                 let config = self.config();
                 let find = move || timeline_fingerprint::find_and_save(&config, timeline, segment_size);
-                self.0.disk.probes.run(deadline.left() / 2, find).await.ok().flatten()
+                self.0.files.disk.probes.run(deadline.left() / 2, find).await.ok().flatten()
             }
             (known, _) => known,
         };
@@ -267,7 +259,7 @@ impl Postgres {
         }
         let data_dir = self.data_dir();
         let read = move || history::lineage(&data_dir, timeline);
-        let found = self.0.disk.probes.run(deadline.left() / 2, read).await.ok().flatten();
+        let found = self.0.files.disk.probes.run(deadline.left() / 2, read).await.ok().flatten();
         self.0.server.with(|server| server.history = found.clone());
         found
     }
@@ -279,61 +271,12 @@ impl Postgres {
         newest: Timeline,
         deadline: Deadline,
     ) -> Option<TimelineFingerprint> {
-        let segment_size = self.segment_size()?;
+        let segment_size = self.0.wal.segment_size()?;
         let data_dir = self.data_dir();
         let later = replayed.successors(newest).rev();
         let known =
             move || later.into_iter().find_map(|later| timeline_fingerprint::find(&data_dir, later, segment_size));
-        self.0.disk.probes.run(deadline.left() / 2, known).await.ok().flatten()
-    }
-
-    /// The fingerprint of a timeline in the local history; `None` if its first record was removed before the agent read
-    /// it.
-    ///
-    /// # Errors
-    ///
-    /// The disk does not respond in time.
-    pub async fn timeline_fingerprint(&self, timeline: Timeline) -> Result<Option<TimelineFingerprint>, PgError> {
-        let Some(segment_size) = self.segment_size() else {
-            return Ok(None);
-        };
-        let data_dir = self.data_dir();
-        let find = move || timeline_fingerprint::find(&data_dir, timeline, segment_size);
-        Ok(self.0.disk.probes.run(FINGERPRINT_TIMEOUT, find).await?)
-    }
-
-    /// Runs pg_controldata, unless its cached output is current. Does nothing while a replica is being created.
-    pub(crate) async fn refresh_control(&self, deadline: Deadline) {
-        if self.state() == State::CreatingReplica {
-            return;
-        }
-        let input = self.control_input(deadline).await;
-        if input.is_some() && self.0.data.with(|data| data.control.is_some() && data.control_input == input) {
-            return;
-        }
-        match control::run_pg_controldata(self.tools(), &self.data_dir(), deadline.left()).await {
-            Ok(output) => {
-                let is_unchanged = input.is_some() && input == self.control_input(deadline).await;
-                self.0.data.with(|data| {
-                    data.system_id = output.system_id;
-                    data.control = Some(output.control);
-                    data.control_input = input.filter(|_| is_unchanged);
-                });
-            }
-            Err(error) => {
-                tracing::error!("Error when calling pg_controldata: {}", error.with_causes());
-                self.0.data.with(|data| data.control = None);
-            }
-        }
-    }
-
-    /// `None` without the program, so that no cached output hides its removal.
-    async fn control_input(&self, deadline: Deadline) -> Option<(PgMajor, Vec<u8>)> {
-        let (path, timeout) = (self.data_dir().join("global/pg_control"), SHORTCUT_TIMEOUT.min(deadline.left()));
-        let tools = self.tools().clone();
-        let read = move || std::fs::read(path).ok().filter(|_| tools.has(Tool::PgControldata));
-        let content = self.0.disk.probes.run(timeout, read).await.ok()??;
-        Some((self.tools().major(), content))
+        self.0.files.disk.probes.run(deadline.left() / 2, known).await.ok().flatten()
     }
 
     fn known_process(&self) -> Process {
@@ -382,7 +325,7 @@ impl Postgres {
             // A hung postmaster accepts no new connections, while the kept one still responds.
             let result = deadline.limit(self.standby_timeline(leader)).await;
             standby.timeline = result.unwrap_or_else(|| self.0.server.with(|server| server.timeline));
-            standby.stuck = self.check_catch_up(standby, mono());
+            standby.stuck = self.0.histories.check_catch_up(standby, mono());
             self.0.server.with(|server| server.slot_copies.proofs.observe(live, mono()));
         }
         answers
@@ -415,21 +358,20 @@ impl Postgres {
     }
 
     pub(crate) async fn query_once(&self, postmaster: &Postmaster) -> Result<Live, PgError> {
-        let mut turn = self.heartbeat(postmaster.pid).await?;
+        let mut turn = self.0.connector.heartbeat(postmaster.pid).await?;
         let client = &mut turn.client;
         // Read this before the query: a writer that finishes during the query may have changed what it returned.
-        let is_changing = self.0.sync_names_writers.load(Ordering::Relaxed) > 0;
+        let is_changing = self.0.configurator.is_changing_sync_names();
         let mut live = monitor::query(client).await?;
-        self.resolve_aliases(&mut live.synchronous.names);
+        self.0.configurator.resolve_aliases(&mut live.synchronous.names);
         live.synchronous.pending = match is_changing {
             true => PendingNames::BeingWritten,
-            false => self.pending_sync_names(&live),
+            false => self.0.standbys.pending_sync_names(&live),
         };
-        self.find_slots_without_wal(client, postmaster.pid, &live).await?;
-        self.observe_slots(&mut live);
+        self.0.inspector.find_slots_without_wal(client, postmaster.pid, &live).await?;
+        self.0.slots.observe_slots(&mut live);
         self.adopt_promotion(client, &live).await?;
-        let left_behind = self.0.sender_names.with(|names| names.left_behind(&live.replication));
-        for (pid, name) in left_behind {
+        for (pid, name) in self.0.standbys.senders_left_behind(&live) {
             tracing::info!("terminating walsender {pid}, which holds the slot of {name} for its former address");
             match client.query(&format!("SELECT pg_catalog.pg_terminate_backend({pid})")).await {
                 Ok(_) | Err(ClientError::Refused { .. }) => {}
@@ -438,17 +380,15 @@ impl Postgres {
         }
         turn.keep();
         if let RecoveryStatus::Standby(standby) = &mut live.recovery {
-            self.check_local_wal(standby, mono()).await;
+            self.0.wal.check_local_wal(standby, mono()).await;
         }
-        let config = self.config();
-        let local = Local { name: &config.name, use_slots: config.use_slots, position: live.wal_position() };
-        self.0.sender_names.with(|names| names.mark(&mut live.replication, local, mono()));
+        self.0.standbys.mark_senders(&mut live);
         self.0.server.with(|server| {
             server.version = Some(live.server_version);
             server.slots = Some(live.slots.clone());
             server.receiver = live.standby().and_then(|standby| standby.receiver.clone());
         });
-        self.watch_senders(&live);
+        self.0.standbys.watch_senders(&live);
         Ok(live)
     }
 
@@ -465,26 +405,10 @@ impl Postgres {
         if cached.is_some() && cached == leader && streams {
             return cached;
         }
-        if let Err(error) = self.replayed_timeline().await {
+        if let Err(error) = self.0.wal.replayed_timeline().await {
             tracing::warn!("cannot query the timeline of the local standby: {}", error.with_causes());
         }
         self.0.server.with(|server| server.timeline)
-    }
-
-    /// The timeline of the last replayed record. `IDENTIFY_SYSTEM` needs a new connection, so its last answer stands
-    /// while `pg_wal` has no segment of a later timeline. PostgreSQL replays only from there, also what it has restored.
-    pub(crate) async fn replayed_timeline(&self) -> Result<Timeline, PgError> {
-        let data_dir = self.data_dir();
-        let newest = self.0.disk.probes.run(SHORTCUT_TIMEOUT, move || wal::newest_timeline(&data_dir)).await;
-        if let Some(known) =
-            newest.ok().flatten().filter(|newest| self.0.server.with(|server| server.timeline) == Some(*newest))
-        {
-            return Ok(known);
-        }
-        let timeline =
-            replication_commands::identify(&mut self.0.connector.connect_replication_locally().await?).await?.timeline;
-        self.0.server.with(|server| server.timeline = Some(timeline));
-        Ok(timeline)
     }
 
     /// Updates the state when a start that outlasted its job, or an operator's, has succeeded or failed.
@@ -503,32 +427,5 @@ impl Postgres {
             Probe::Rejecting if self.state() == State::Running => self.set_state(State::Starting),
             Probe::Live(_) | Probe::Skipped | Probe::Rejecting | Probe::Failed { .. } => {}
         }
-    }
-
-    /// pg_rewind must be enabled and installed, and the cluster needs `wal_log_hints` or data checksums.
-    pub(crate) async fn can_rewind(&self, deadline: Deadline) -> bool {
-        if !self.config().use_pg_rewind {
-            return false;
-        }
-        let suited = self
-            .0
-            .data
-            .with(|data| data.control.as_ref().is_some_and(|control| control.wal_log_hints || control.checksums));
-        suited && self.rewind_works(deadline).await
-    }
-
-    async fn rewind_works(&self, deadline: Deadline) -> bool {
-        let known = self.tools().rewind_works();
-        if let Some(works) = known.get() {
-            return *works;
-        }
-        let timeout = deadline.left();
-        let command = child::command(&self.tools().path(Tool::PgRewind));
-        let result = child::output(child::with_args(command, ["--help"]), timeout).await;
-        if matches!(result, Err(ChildError::TimedOut(_))) {
-            // A timeout may come from a busy machine or a late probe, so it is not cached.
-            return false;
-        }
-        *known.get_or_init(|| result.is_ok_and(|output| output.ok()))
     }
 }

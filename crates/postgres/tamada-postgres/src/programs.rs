@@ -3,18 +3,11 @@
 //! The programs follow `PG_VERSION`, which every probe and every start reads. A job that fills an empty data directory
 //! chooses the version of what it is about to write.
 
-use std::sync::Arc;
-
 use tamada_model::{CloneSource, PgMajor, Upstream};
 
-use crate::configure::validate::Validator;
 use crate::{PgError, Postgres, setup};
 
 impl Postgres {
-    pub(crate) fn validator(&self) -> Arc<Validator> {
-        self.tools().validator()
-    }
-
     /// Records what `PG_VERSION` says.
     pub(crate) fn set_data_major(&self, major: Option<PgMajor>) {
         self.0.data.with(|data| data.major = major);
@@ -48,7 +41,7 @@ impl Postgres {
         let server = match source {
             _ if !self.tools().follows_data() => None,
             CloneSource::Member { member, .. } => Some((member.host.clone(), member.port)),
-            CloneSource::Remote(remote) => self.resolve_host(&Upstream::Remote(remote.clone())).await,
+            CloneSource::Remote(remote) => self.0.histories.resolve_host(&Upstream::Remote(remote.clone())).await,
             CloneSource::WithoutLeader => None,
         };
         let Some((host, port)) = server else { return Ok(None) };

@@ -23,8 +23,17 @@ use tamada_model::{
 };
 use tamada_pg_client::{Client, ClientError};
 
+use crate::PgError;
+use crate::citus::is_shard_transfer_slot;
+use crate::configure::Configurator;
+use crate::connect::Connector;
+use crate::disk::FileOps;
+use crate::guarded::Guarded;
 use crate::inspect::monitor;
-use crate::{PgError, Postgres};
+use crate::lifecycle::Lifecycle;
+use crate::local_wal::WalReader;
+use crate::state::{ConfState, DataState, ServerState};
+use crate::supervisor::{Common, SharedConfig};
 
 pub(crate) use copied::SlotCopies;
 pub use gaps::{SlotGap, SlotIdentity};
@@ -51,7 +60,38 @@ enum SlotAction {
     Advance(String, Lsn),
 }
 
-impl Postgres {
+/// The replication slots of the local server.
+#[derive(Clone)]
+pub struct Slots {
+    config: SharedConfig,
+    files: FileOps,
+    connector: Connector,
+    lifecycle: Lifecycle,
+    server: Guarded<ServerState>,
+    data: Guarded<DataState>,
+    conf: Guarded<ConfState>,
+    wal: WalReader,
+    configurator: Configurator,
+    /// A member restarts between its times as a standby and as the primary.
+    consumers: Guarded<Consumers>,
+}
+
+impl Slots {
+    pub(crate) fn new(common: &Common, wal: &WalReader, configurator: &Configurator) -> Self {
+        Self {
+            config: common.config.clone(),
+            files: common.files.clone(),
+            connector: common.connector.clone(),
+            lifecycle: common.lifecycle.clone(),
+            server: common.server.clone(),
+            data: common.data.clone(),
+            conf: common.conf.clone(),
+            wal: wal.clone(),
+            configurator: configurator.clone(),
+            consumers: Guarded::default(),
+        }
+    }
+
     /// Makes the slots match the plan. No query is sent if the last probe shows that they already do.
     ///
     /// Slots are changed even if `hot_standby_feedback` cannot be written: the disk may be full because of the very
@@ -77,21 +117,21 @@ impl Postgres {
             self.mark_permanent(&mut existing, plan.place == SlotServerRole::Primary);
             plan_actions(plan, &self.without_citus_slots(plan, &existing))
         };
-        let seen = self.0.server.with(|server| server.slots.clone());
+        let seen = self.server.with(|server| server.slots.clone());
         if seen.is_some_and(|existing| actions(existing).is_empty()) {
             return Ok(false);
         }
-        let Some(postmaster) = self.postmaster() else { return Ok(false) };
-        let mut turn = self.heartbeat(postmaster.pid).await?;
+        let Some(postmaster) = self.connector.postmaster() else { return Ok(false) };
+        let mut turn = self.connector.heartbeat(postmaster.pid).await?;
         let mut existing = monitor::slots(&mut turn.client).await?;
         self.mark_lost(&mut existing);
-        self.0.server.with(|server| server.slots = None);
+        self.server.with(|server| server.slots = None);
         let mut created = false;
         for action in actions(existing.clone()) {
             if let SlotAction::Create(name, _) = &action
                 && existing.iter().any(|slot| slot.name == *name && slot.is_lost() && !slot.active)
             {
-                self.0.consumers.with(|consumers| consumers.recreated.insert(name.clone()));
+                self.consumers.with(|consumers| consumers.recreated.insert(name.clone()));
             }
             created |= self.perform(&mut turn.client, action, &plan.place).await?;
         }
@@ -100,7 +140,7 @@ impl Postgres {
     }
 
     pub fn take_recreated_slots(&self) -> BTreeSet<String> {
-        self.0.consumers.with(|consumers| std::mem::take(&mut consumers.recreated))
+        self.consumers.with(|consumers| std::mem::take(&mut consumers.recreated))
     }
 
     /// Returns whether a new slot was created.
@@ -135,16 +175,15 @@ impl Postgres {
 
     async fn is_compatible_consumer(&self, consumer_history: ConsumerHistory) -> Result<bool, PgError> {
         let local = match consumer_history {
-            ConsumerHistory::Fingerprint(theirs) => self.timeline_fingerprint(theirs.timeline).await?,
+            ConsumerHistory::Fingerprint(theirs) => self.wal.timeline_fingerprint(theirs.timeline).await?,
             ConsumerHistory::Compatible | ConsumerHistory::Unknown => None,
         };
         Ok(consumer_history.is_compatible(|_| local, self.latest_timeline()))
     }
 
     fn latest_timeline(&self) -> Option<Timeline> {
-        let checkpointed = self.0.data.with(|data| data.control.as_ref()?.checkpoint_timeline);
-        self.0
-            .server
+        let checkpointed = self.data.with(|data| data.control.as_ref()?.checkpoint_timeline);
+        self.server
             .with(|server| server.timeline.max(server.fingerprint.map(|origin| origin.timeline)))
             .max(checkpointed)
     }
@@ -167,7 +206,7 @@ impl Postgres {
     }
 
     fn slot_copies<R>(&self, access: impl FnOnce(&mut SlotCopies) -> R + RefUnwindSafe) -> R {
-        self.0.server.with(|server| access(&mut server.slot_copies))
+        self.server.with(|server| access(&mut server.slot_copies))
     }
 
     /// PostgreSQL does not notice that `tamada free-space` has removed a slot's WAL.
@@ -188,20 +227,28 @@ impl Postgres {
     /// Turns `hot_standby_feedback` and `sync_replication_slots` on, or returns them to their configured values. Skipped
     /// while a job runs, because the job writes the configuration file.
     async fn enforce_parameters(&self, feedback: bool, native_sync: bool) -> Result<(), PgError> {
-        let (before, wanted) = ((self.needs_feedback().await, self.derives_native_sync()), (feedback, native_sync));
-        if before != wanted && self.is_busy() {
+        let (before, wanted) = (
+            (self.configurator.needs_feedback().await, self.configurator.derives_native_sync()),
+            (feedback, native_sync),
+        );
+        if before != wanted && self.lifecycle.is_busy() {
             return Ok(());
         }
         let decide = |(feedback, native_sync)| {
-            self.0.conf.with(|conf| conf.feedback = Some(feedback));
-            self.0.consumers.with(|consumers| consumers.native.decided = Some(native_sync));
+            self.conf.with(|conf| (conf.feedback, conf.native_sync) = (Some(feedback), Some(native_sync)));
         };
         decide(wanted);
-        let applied = if before == wanted { Ok(()) } else { self.apply().await };
+        let applied = if before == wanted { Ok(()) } else { self.configurator.apply().await };
         if applied.is_err() {
             decide(before);
         }
         applied
+    }
+
+    /// The slots that the plan applies to. Citus drops its own on a primary, but not on a former one.
+    pub(crate) fn without_citus_slots(&self, plan: &SlotPlan, slots: &[Slot]) -> Vec<Slot> {
+        let (config, is_primary) = (self.config.get(), plan.place == SlotServerRole::Primary);
+        slots.iter().filter(|slot| !(is_primary && is_shard_transfer_slot(&config, slot))).cloned().collect()
     }
 }
 

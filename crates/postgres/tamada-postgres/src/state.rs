@@ -5,10 +5,12 @@
 //! | [`ServerState`] | when the postmaster changes |
 //! | [`DataState`] | when the data directory is found empty, and before and after a job replaces it |
 //! | [`BootstrapState`] | when a bootstrap ends or is abandoned |
-//! | [`ConfState`], [`Lifecycle`] | never |
+//! | [`ConfState`], [`LifecycleState`] | never |
 //!
 //! A new field goes where it must be dropped, and then needs no reset of its own. What is set before a launch, or before
 //! a copy, belongs to neither the server nor the data. A field's comment says what a stale value would cause.
+//!
+//! What only one topic uses, and what outlives both the server and the data, is a field of that topic's type.
 
 #[cfg(test)]
 mod tests;
@@ -142,6 +144,8 @@ pub(crate) struct ConfState {
     /// Whether the last slot plan needs `hot_standby_feedback`. `None` before the first plan; the value in the file
     /// applies meanwhile. If stale, the primary vacuums rows that logical slots here need, or retains them needlessly.
     pub feedback: Option<bool>,
+    /// Likewise for `sync_replication_slots`.
+    pub native_sync: Option<bool>,
     /// The recovery parameters last wanted; written with every postgresql.conf.
     pub recovery: Parameters,
     /// The postmaster's options for a recovery target; set only while the job that needs them starts the server.
@@ -167,6 +171,7 @@ impl Default for ConfState {
             is_unknown: true,
             sync_names: None,
             feedback: None,
+            native_sync: None,
             recovery: Parameters::new(),
             recovery_options: Vec::new(),
             follows_archive: None,
@@ -202,7 +207,7 @@ impl ConfState {
 
 /// The member's role and state, and what the callbacks have been told of them.
 #[derive(Clone, Copy)]
-pub(crate) struct Lifecycle {
+pub(crate) struct LifecycleState {
     /// Set by jobs and by the core. If stale, the wrong callbacks run.
     pub role: Role,
     /// Set by jobs, and by a probe that sees a start finish.
@@ -218,7 +223,7 @@ pub(crate) struct Lifecycle {
     pub checks_postponed_until: Option<Deadline>,
 }
 
-impl Default for Lifecycle {
+impl Default for LifecycleState {
     fn default() -> Self {
         Self {
             role: Role::Uninitialized,

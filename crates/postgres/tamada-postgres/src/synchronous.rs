@@ -1,9 +1,9 @@
 //! Sets `synchronous_standby_names` on the running server, and notices when a synchronous standby disconnects.
 
+mod diverged;
 pub(crate) mod leader_name;
 pub(crate) mod sender_names;
 
-use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -13,12 +13,21 @@ use std::time::Duration;
 use tamada_model::{Cluster, Live, MemberName, PendingNames, Role, SyncNames};
 use tamada_os::clock::{Deadline, mono};
 use tamada_process::watched::ProcessHandle;
+use tokio::sync::watch;
 
-use crate::configure::files;
+use crate::PgError;
+use crate::configure::Configurator;
 use crate::configure::parameters::{SYNC_NAMES, manages_sync_names};
-use crate::connect::StatementTimeout;
-use crate::supervisor::InProgress;
-use crate::{PgError, Postgres};
+use crate::connect::{Connector, StatementTimeout};
+use crate::disk::FileOps;
+use crate::guarded::Guarded;
+use crate::hba::Hba;
+use crate::lifecycle::Lifecycle;
+use crate::markers::Markers;
+use crate::slots::Slots;
+use crate::state::{ConfState, ServerState};
+use crate::supervisor::{Common, SharedConfig};
+use crate::synchronous::sender_names::{Local, SenderNames};
 
 /// A healthy server reloads its configuration within milliseconds.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -32,11 +41,43 @@ SELECT current_setting('synchronous_standby_names'), pg_is_in_recovery(),
 /// How long to wait for a walsender to become synchronous. None may be connected.
 const WALSENDER_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// `application_name` → member, for the members whose name is not their `application_name`.
-#[derive(Default)]
-pub(crate) struct Aliases(BTreeMap<String, MemberName>);
+/// The synchronous standbys of this primary, and the names under which they connect.
+#[derive(Clone)]
+pub struct SyncStandbys {
+    config: SharedConfig,
+    markers: Markers,
+    files: FileOps,
+    connector: Connector,
+    lifecycle: Lifecycle,
+    server: Guarded<ServerState>,
+    conf: Guarded<ConfState>,
+    configurator: Configurator,
+    slots: Slots,
+    hba: Hba,
+    /// Updated by each DCS read and each probe. If stale, a connection is taken for a member, or the reverse.
+    sender_names: Guarded<SenderNames>,
+    /// The walsenders of the synchronous standbys at the last probe.
+    senders: watch::Sender<Vec<Arc<ProcessHandle>>>,
+}
 
-impl Postgres {
+impl SyncStandbys {
+    pub(crate) fn new(common: &Common, configurator: &Configurator, slots: &Slots, hba: &Hba) -> Self {
+        Self {
+            config: common.config.clone(),
+            markers: common.markers.clone(),
+            files: common.files.clone(),
+            connector: common.connector.clone(),
+            lifecycle: common.lifecycle.clone(),
+            server: common.server.clone(),
+            conf: common.conf.clone(),
+            configurator: configurator.clone(),
+            slots: slots.clone(),
+            hba: hba.clone(),
+            sender_names: Guarded::default(),
+            senders: watch::Sender::default(),
+        }
+    }
+
     /// Sets `synchronous_standby_names`, and returns when the server shows the new value.
     ///
     /// A value that could not be written is dropped, not retried. Otherwise an unrelated later write could make one
@@ -46,28 +87,30 @@ impl Postgres {
     /// The server is not running or cannot be queried, the file cannot be written, or `ALTER SYSTEM` overrides the
     /// value.
     pub async fn set_sync_names(&self, names: SyncNames) -> Result<(), PgError> {
-        let _in_progress = InProgress::begin(&self.0.sync_names_writers);
+        let _in_progress = self.configurator.changing_sync_names();
         // A replica gets the parameter only just before its promotion.
-        if self.role() == Role::Replica {
-            self.postpone_checks();
+        if self.lifecycle.role() == Role::Replica {
+            self.lifecycle.postpone_checks();
         }
-        let text = names.text(self.major());
+        let text = names.text(self.connector.major());
         // A diverged standby would confirm commits that it does not have.
         let may_admit_diverged =
-            !text.is_empty() && !self.0.server.with(|server| server.diverged_standbys_shut_out.initialized());
-        if may_admit_diverged && !self.heartbeat_row("SELECT pg_catalog.pg_is_in_recovery()").await?.boolean(0) {
+            !text.is_empty() && !self.server.with(|server| server.diverged_standbys_shut_out.initialized());
+        if may_admit_diverged
+            && !self.connector.heartbeat_row("SELECT pg_catalog.pg_is_in_recovery()").await?.boolean(0)
+        {
             self.try_shut_out_diverged_standbys().await?;
         }
         {
-            let config_lock = self.lock_config().await?;
-            self.record_aliases(&names.names);
-            let before = self.0.conf.with(|conf| conf.sync_names.replace(names));
-            if !manages_sync_names(&self.config()) {
+            let config_lock = self.configurator.lock_config().await?;
+            self.configurator.record_aliases(&names.names);
+            let before = self.conf.with(|conf| conf.sync_names.replace(names));
+            if !manages_sync_names(&self.config.get()) {
                 return Ok(());
             }
-            if let Err(error) = self.apply_locked(&config_lock).await {
+            if let Err(error) = self.configurator.apply_locked(&config_lock).await {
                 // The file may have the dropped value, and the next write would then change it unannounced.
-                self.0.conf.with(|conf| {
+                self.conf.with(|conf| {
                     conf.sync_names = before;
                     conf.doubt();
                 });
@@ -76,7 +119,7 @@ impl Postgres {
         }
         let (deadline, walsender_deadline) = (Deadline::after(APPLY_TIMEOUT), Deadline::after(WALSENDER_TIMEOUT));
         loop {
-            let row = self.heartbeat_row(SYNC_STATE).await?;
+            let row = self.connector.heartbeat_row(SYNC_STATE).await?;
             let active = row.text(0);
             let is_async = text.is_empty() || row.boolean(1);
             if active == text && (is_async || row.boolean(2) || walsender_deadline.has_passed()) {
@@ -98,8 +141,8 @@ impl Postgres {
     }
 
     async fn release_waiters(&self) -> Result<(), PgError> {
-        match self.heartbeat_row(RELEASE_WAITERS).await {
-            Err(error) if error.is_wraparound() => self.heartbeat_row(RELEASE_WITHOUT_ID).await.map(drop),
+        match self.connector.heartbeat_row(RELEASE_WAITERS).await {
+            Err(error) if error.is_wraparound() => self.connector.heartbeat_row(RELEASE_WITHOUT_ID).await.map(drop),
             result => result.map(drop),
         }
     }
@@ -112,80 +155,56 @@ impl Postgres {
     async fn hurry_checkpointer(&self) -> Result<(), PgError> {
         let is_idle =
             "SELECT wait_event = 'CheckpointerMain' FROM pg_stat_activity WHERE backend_type = 'checkpointer'";
-        if !self.heartbeat_row(is_idle).await?.boolean(0) {
-            let mut session = self.0.connector.connect_locally("heartbeat", StatementTimeout::Unlimited).await?;
+        if !self.connector.heartbeat_row(is_idle).await?.boolean(0) {
+            let mut session = self.connector.connect_locally("heartbeat", StatementTimeout::Unlimited).await?;
             // The task ends with the checkpoint; its result is not needed.
             tokio::spawn(async move { session.query("CHECKPOINT").await });
         }
         Ok(())
     }
 
-    /// The value to write. Until the core decides otherwise, it is the one already in the file.
-    ///
-    /// Writing an empty value after a restart would turn synchronous replication off while `/sync` still names a
-    /// standby, which could then be promoted without acknowledged commits.
-    pub(crate) async fn sync_names(&self) -> Result<String, PgError> {
-        let decided = self.0.conf.with(|conf| conf.sync_names.clone());
-        if let Some(names) = decided {
-            return Ok(names.text(self.major()));
-        }
-        // The file may have been edited or removed since.
-        if let Some(written) = self.0.conf.with(|conf| conf.parameters.get(SYNC_NAMES).cloned()) {
-            return Ok(written);
-        }
-        let written = self.files(|config| files::written_value(config, SYNC_NAMES)).await?;
-        Ok(written.unwrap_or_default())
-    }
-
     /// Whether the file may name other standbys than the server currently uses.
     pub(crate) fn pending_sync_names(&self, live: &Live) -> PendingNames {
-        if !manages_sync_names(&self.config()) {
+        if !manages_sync_names(&self.config.get()) {
             return PendingNames::Nothing;
         }
         let mut written = self
-            .0
             .conf
             .with(|conf| conf.parameters.get(SYNC_NAMES).map(|text| SyncNames::parse(text)).unwrap_or_default());
-        self.resolve_aliases(&mut written);
-        let is_pending = self.0.conf.with(|conf| conf.is_unknown) || written != live.synchronous.names;
+        self.configurator.resolve_aliases(&mut written);
+        let is_pending = self.conf.with(|conf| conf.is_unknown) || written != live.synchronous.names;
         if is_pending { PendingNames::NotReloaded } else { PendingNames::Nothing }
     }
 
     /// Remembers which members the names of replication connections and in `synchronous_standby_names` stand for, and
     /// under which name this server leads.
     pub fn record_members(&self, cluster: &Cluster, ttl: Duration) {
-        self.0.sender_names.with(|names| names.record(cluster, ttl, mono()));
+        self.sender_names.with(|names| names.record(cluster, ttl, mono()));
         self.record_leader_name(cluster);
-        if self.hba().record_member_hosts(cluster) {
-            self.converge_soon();
+        if self.hba.record_member_hosts(cluster) {
+            self.configurator.converge_soon();
         }
-        self.record_published_slots(cluster);
-        self.record_aliases(cluster.members.keys().chain(cluster.sync.iter().flat_map(|sync| &sync.value.standbys)));
+        self.slots.record_published_slots(cluster);
+        self.configurator
+            .record_aliases(cluster.members.keys().chain(cluster.sync.iter().flat_map(|sync| &sync.value.standbys)));
     }
 
-    fn record_aliases<'a>(&self, names: impl IntoIterator<Item = &'a MemberName>) {
-        for name in names.into_iter().filter(|name| name.application_name() != name.as_str()) {
-            if self.0.aliases.with(|aliases| aliases.0.insert(name.alias(), name.clone())).is_none() {
-                // A slot in `synchronized_standby_slots` is named after the member, not after its alias.
-                self.converge_within(Duration::ZERO);
-            }
-        }
+    /// See [`SenderNames::left_behind`].
+    pub(crate) fn senders_left_behind(&self, live: &Live) -> Vec<(i32, MemberName)> {
+        self.sender_names.with(|names| names.left_behind(&live.replication))
     }
 
-    /// The core compares these names with the members' own.
-    pub(crate) fn resolve_aliases(&self, names: &mut SyncNames) {
-        self.0.aliases.with(|Aliases(aliases)| {
-            if !aliases.is_empty() {
-                names.names =
-                    names.names.iter().map(|name| aliases.get(name.as_str()).unwrap_or(name).clone()).collect();
-            }
-        });
+    /// See [`SenderNames::mark`].
+    pub(crate) fn mark_senders(&self, live: &mut Live) {
+        let config = self.config.get();
+        let local = Local { name: &config.name, use_slots: config.use_slots, position: live.wal_position() };
+        self.sender_names.with(|names| names.mark(&mut live.replication, local, mono()));
     }
 
     pub(crate) fn watch_senders(&self, live: &Live) {
         let synchronous = live.replication.iter().filter(|sender| sender.sync_state != "async");
         let pids: Vec<i32> = synchronous.map(|sender| sender.pid).collect();
-        self.0.senders.send_if_modified(|watched| {
+        self.senders.send_if_modified(|watched| {
             if watched.iter().map(|process| process.pid).eq(pids.iter().copied()) {
                 return false;
             }
@@ -196,7 +215,7 @@ impl Postgres {
 
     /// Resolves when the walsender of a synchronous standby exits, after which commits may block.
     pub async fn sync_sender_exit(&self) {
-        let mut changes = self.0.senders.subscribe();
+        let mut changes = self.senders.subscribe();
         loop {
             let watched = changes.borrow_and_update().clone();
             tokio::select! {
@@ -205,7 +224,7 @@ impl Postgres {
                 _ = changes.changed() => {}
             }
         }
-        self.0.senders.send_modify(|watched| watched.retain(|process| process.is_alive()));
+        self.senders.send_modify(|watched| watched.retain(|process| process.is_alive()));
     }
 }
 

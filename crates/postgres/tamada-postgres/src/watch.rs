@@ -22,7 +22,14 @@ use tamada_os::clock::mono;
 use tamada_pg_client::ClientError;
 use tamada_process::activity::{Activity, Work};
 
-use crate::{PgError, Postgres};
+use crate::PgError;
+use crate::connect::Connector;
+use crate::disk::FileOps;
+use crate::guarded::Guarded;
+use crate::stall::Stalls;
+use crate::supervisor::{Common, SharedConfig};
+use crate::watch::tool_run::CurrentRun;
+pub use recovery::StartupWatch;
 
 /// A sample reads only `/proc`, but the title of a process that waits for a hung disk can block.
 const SAMPLE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -103,29 +110,54 @@ impl Watches {
     }
 }
 
-impl Postgres {
-    pub(crate) fn watch(&self, wait: Wait) -> ProgressWatch {
-        self.0.watches.begin(wait, self.config().progress_timeout)
+/// Watches the programs and statements that the agent waits for.
+#[derive(Clone)]
+pub struct Waits {
+    config: SharedConfig,
+    files: FileOps,
+    connector: Connector,
+    stalls: Stalls,
+    watches: Arc<Watches>,
+    /// The program that is copying or restoring the data directory.
+    current_run: Guarded<CurrentRun>,
+}
+
+impl Waits {
+    pub(crate) fn new(common: &Common, stalls: &Stalls) -> Self {
+        Self {
+            config: common.config.clone(),
+            files: common.files.clone(),
+            connector: common.connector.clone(),
+            stalls: stalls.clone(),
+            watches: Arc::clone(&common.files.watches),
+            current_run: Guarded::default(),
+        }
     }
 
-    /// The probe's share of the watching. Returns the waits in progress.
-    pub(crate) fn update_watches(&self, probe: &Probe) -> Vec<Waiting> {
+    pub(crate) fn watch(&self, wait: Wait) -> ProgressWatch {
+        self.watches.begin(wait, self.config.get().progress_timeout)
+    }
+
+    /// Takes note of the standbys that a probe has seen. Returns the waits in progress.
+    pub(crate) fn update(&self, probe: &Probe) -> Vec<Waiting> {
         if let Some(live) = probe.live() {
             let standbys = live.replication.iter().filter(|sender| !sender.is_logical && sender.state != "backup");
-            lock(&self.0.watches.state).standbys =
+            lock(&self.watches.state).standbys =
                 standbys.map(|sender| (sender.pid, sender.flushed.unwrap_or_default())).collect();
         }
-        self.watch_startup_process(probe);
-        self.archive_kept_wal_in_background(probe);
-        let state = lock(&self.0.watches.state);
+        let state = lock(&self.watches.state);
         // A backup holds up nothing on the member, and reports its own failure.
         let of_member = state.current.values().filter(|entry| entry.wait != Wait::Backup);
         of_member.filter(|entry| !entry.waits_for.is_empty()).map(Entry::waiting).collect()
     }
 
+    fn standbys(&self) -> BTreeMap<i32, Lsn> {
+        lock(&self.watches.state).standbys.clone()
+    }
+
     /// Evidence of progress that no process shows.
     pub(crate) fn record_progress_of(&self, wait: Wait) {
-        let mut state = lock(&self.0.watches.state);
+        let mut state = lock(&self.watches.state);
         state.current.values_mut().filter(|entry| entry.wait == wait).for_each(|entry| entry.progressed_at = mono());
     }
 
@@ -151,16 +183,16 @@ impl Postgres {
 
     /// The postmaster first, then its descendants. Empty if they cannot be read.
     async fn sample_server(&self) -> Vec<Activity> {
-        match self.postmaster() {
+        match self.connector.postmaster() {
             Some(postmaster) => self.sample(postmaster.pid).await,
             None => Vec::new(),
         }
     }
 
     pub(crate) async fn sample(&self, pid: i32) -> Vec<Activity> {
-        let family = self.0.disk.samples.run(SAMPLE_TIMEOUT, move || Activity::of_family(pid));
+        let family = self.files.disk.samples.run(SAMPLE_TIMEOUT, move || Activity::of_family(pid));
         let mut family = family.await.unwrap_or_default();
-        if self.0.stall.overdue(None).iter().all(|check| check.waited < DISK_SILENCE) {
+        if self.stalls.overdue(None).iter().all(|check| check.waited < DISK_SILENCE) {
             family.iter_mut().for_each(Activity::count_disk_wait_as_work);
         }
         family

@@ -252,7 +252,7 @@ impl Work {
     async fn awaits_restart(&self) -> bool {
         let layers = self.context.layers();
         layers.checked.postgres.parameters.get("archive_mode").is_some_and(|mode| boolean(mode) != Some(false))
-            && matches!(timeout(QUERY_TIMEOUT, self.context.postgres.upkeep()).await, Ok(Ok(it)) if !it.server.archives)
+            && matches!(timeout(QUERY_TIMEOUT, self.context.postgres.inspector().upkeep()).await, Ok(Ok(it)) if !it.server.archives)
     }
 
     /// The repository is checked now, because a backup of the operator's or of another cluster may have come since.

@@ -12,10 +12,11 @@ impl Collector {
         let mut response = ParametersResponse::default();
         if let Some(stored) = request.stored {
             let is_read = same(&stored.into(), &layers.dynamic.clone().into());
-            response.progress = Some(match postgres.applied(&layers.checked.postgres).await {
-                _ if is_read && postgres.postmaster_pid().is_none() => Progress::Stopped,
+            response.progress = Some(match postgres.configurator().applied(&layers.checked.postgres).await {
+                _ if is_read && postgres.process().postmaster_pid().is_none() => Progress::Stopped,
                 Some(mut applied) if is_read => {
-                    let awaited = Box::pin(postgres.awaited_slots(&layers.checked.settings, &mut applied)).await;
+                    let awaited =
+                        Box::pin(postgres.slots().awaited_slots(&layers.checked.settings, &mut applied)).await;
                     response.warnings = awaited
                         .unwrap_or_else(|error| vec![format!("the slots cannot be read: {}", error.with_causes())]);
                     if response.warnings.is_empty() || !applied.problems.is_empty() {
@@ -31,17 +32,18 @@ impl Collector {
             match check_running(&layers.local, &proposed, &layers.checked.start_values) {
                 Err(errors) => response.warnings.push(format_errors(&errors)),
                 Ok(proposed) => {
-                    let slots = postgres.try_slots(&layers.checked.settings, &proposed.settings, &proposed.postgres);
+                    let slots =
+                        postgres.slots().try_slots(&layers.checked.settings, &proposed.settings, &proposed.postgres);
                     // Without an answer, the wait for the slots finds the same problems.
                     response.warnings = Box::pin(slots).await.unwrap_or_default();
-                    match Box::pin(postgres.try_configuration(&proposed.postgres)).await {
+                    match Box::pin(postgres.configurator().try_configuration(&proposed.postgres)).await {
                         Ok(objections) => response.warnings.extend(objections),
                         Err(error) => response.unchecked = response.warnings.is_empty().then(|| error.with_causes()),
                     }
                 }
             }
         } else {
-            response.warnings.extend(postgres.try_parameters(request.parameters).await);
+            response.warnings.extend(postgres.configurator().try_parameters(request.parameters).await);
         }
         response
     }

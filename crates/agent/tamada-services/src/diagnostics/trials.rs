@@ -97,11 +97,11 @@ async fn run(postgres: &Postgres, report: &Report, upstreams: &[Upstream], rewin
     let logins = join_all(others.map(|upstream| log_in(postgres, upstream, rewinds)));
     let mut hba_needs_reload = false;
     let archiving = in_time(async {
-        let settings = postgres.primary_settings().await?;
+        let settings = postgres.inspector().primary_settings().await?;
         hba_needs_reload = settings.hba_needs_reload;
-        postgres.try_archiving(&settings, TIMEOUT).await
+        postgres.inspector().try_archiving(&settings, TIMEOUT).await
     });
-    let (logins, archiving, start) = tokio::join!(logins, archiving, in_time(postgres.try_next_start()));
+    let (logins, archiving, start) = tokio::join!(logins, archiving, in_time(postgres.configurator().try_next_start()));
     let start = match start {
         Ok(None) => Trial::new(Verdict::Passed, ""),
         Ok(Some(message)) => Trial::new(Verdict::Failed, message),
@@ -121,15 +121,16 @@ async fn run(postgres: &Postgres, report: &Report, upstreams: &[Upstream], rewin
 
 async fn log_in(postgres: &Postgres, upstream: &Upstream, rewinds: bool) -> Vec<Login> {
     let Some((host, port)) = &upstream.address else { return Vec::new() };
-    let rewind = async { if rewinds { Some(in_time(postgres.try_rewind_login(host, *port)).await) } else { None } };
-    let (replication, rewind) = tokio::join!(in_time(postgres.try_replication_login(host, *port)), rewind);
+    let rewind =
+        async { if rewinds { Some(in_time(postgres.inspector().try_rewind_login(host, *port)).await) } else { None } };
+    let (replication, rewind) = tokio::join!(in_time(postgres.inspector().try_replication_login(host, *port)), rewind);
     let login = |purpose: &str, result: Result<(), PgError>| Login {
         member: upstream.name.clone(),
         purpose: purpose.to_owned(),
         trial: result.map_or_else(|error| failed_login(&error), |()| Trial::new(Verdict::Passed, "")),
     };
     let mut logins = vec![login("replication", replication)];
-    logins.extend(rewind.map(|result| login(postgres.rewind_purpose(), result)));
+    logins.extend(rewind.map(|result| login(postgres.inspector().rewind_purpose(), result)));
     logins
 }
 

@@ -40,7 +40,7 @@ pub(super) async fn host(shared: &Shared) {
 
 async fn upkeep(shared: &Shared) -> Option<Upkeep> {
     shared.context.report().postgres.as_ref()?.probe.live()?;
-    timeout(TIMEOUT, shared.context.postgres.upkeep()).await.ok()?.ok()
+    timeout(TIMEOUT, shared.context.postgres.inspector().upkeep()).await.ok()?.ok()
 }
 
 async fn archiving(shared: &Shared) -> Option<Check> {

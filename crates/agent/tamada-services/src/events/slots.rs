@@ -31,10 +31,10 @@ impl Service for Gaps {
 
     async fn round(&mut self, service::Input { report, layers, .. }: &service::Input) -> Round {
         let Self { shared, identities } = self;
-        for gap in shared.context.postgres.take_slot_gaps() {
+        for gap in shared.context.postgres.slots().take_slot_gaps() {
             record(shared, Kind::SlotGap, &gap.slot, gap.to_string(), Vec::new());
         }
-        for slot in shared.context.postgres.take_recreated_slots() {
+        for slot in shared.context.postgres.slots().take_recreated_slots() {
             let leads = report.cluster.as_ref().is_some_and(|cluster| cluster.leader_name() == Some(&report.name));
             if leads && layers.checked.settings.permanent_slots.contains_key(&slot) {
                 let text = format!(
@@ -63,7 +63,7 @@ async fn end_gaps(shared: &Shared, identities: &mut BTreeMap<String, SlotIdentit
     identities.retain(|id, _| gaps.iter().any(|gap| gap.id == *id));
     for gap in gaps {
         let slot = gap.subject.as_deref().unwrap_or_default();
-        let Ok(identity) = shared.context.postgres.slot_identity(slot).await else { continue };
+        let Ok(identity) = shared.context.postgres.slots().slot_identity(slot).await else { continue };
         if identity.is_none_or(|now| *identities.entry(gap.id.clone()).or_insert(now) != now) {
             let text = format!("the logical slot {slot}, whose consumer may have missed commits, was dropped");
             record(shared, Kind::SlotDropped, slot, text, vec![gap.id.clone()]);

@@ -118,7 +118,7 @@ impl DcsWait<'_> {
         let dynamic = self.step(Takeover::switch).await?;
         self.configuration.adopt(dynamic);
         let postgres = Postgres::open(self.checked().postgres.clone()).await.map_err(|error| error.to_string())?;
-        postgres.record_members(cluster, self.checked().settings.ttl);
+        postgres.standbys().record_members(cluster, self.checked().settings.ttl);
         let start = Job::StartPrimary { timeout: Duration::ZERO, sync_names: None };
         let end = postgres.run(start, JobHandle::new(State::Starting)).await;
         if let JobEnd::Failed(cause) = end { Err(cause) } else { Ok(()) }

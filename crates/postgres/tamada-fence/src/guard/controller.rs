@@ -117,7 +117,7 @@ impl GuardController {
     }
 
     fn previous_guards(&self) -> Vec<PreviousGuard> {
-        let postmaster = self.postgres.postmaster_pid().and_then(|pid| Process::of(pid.cast_signed()));
+        let postmaster = self.postgres.process().postmaster_pid().and_then(|pid| Process::of(pid.cast_signed()));
         PreviousGuard::find(&real_path::resolve(&self.data_dir), postmaster)
     }
 

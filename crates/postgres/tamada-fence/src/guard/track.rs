@@ -24,7 +24,7 @@ pub async fn track_postmaster(
 ) {
     let mut pid = None;
     loop {
-        pid = postgres.postmaster_other_than(pid).await;
+        pid = postgres.process().postmaster_other_than(pid).await;
         let postmaster = pid.and_then(|pid| Process::of(pid.cast_signed()));
         postmaster.inspect(|postmaster| shm.write_postmaster(*postmaster));
         channel.send_modify(|channel| channel.postmaster = postmaster);

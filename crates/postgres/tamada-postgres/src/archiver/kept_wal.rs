@@ -14,13 +14,14 @@ use std::time::Duration;
 use tamada_model::{Mono, Probe, Role, Wait};
 use tamada_os::clock::mono;
 
+use super::Archiver;
 use crate::archiver::old_wal::segments_before;
 use crate::inspect::data_dir::has_backup_label;
 use crate::inspect::{control, data_dir};
 use crate::job::CancelToken;
 use crate::markers::Marker;
 use crate::watch::ProgressWatch;
-use crate::{PgError, Postgres, storage, wal};
+use crate::{PgError, storage, wal};
 
 const FIRST_RETRY: Duration = Duration::from_secs(1);
 /// As often as PostgreSQL's archiver. The hint of `why` names this time.
@@ -59,12 +60,12 @@ pub(crate) enum Keep {
     MoveIfNeeded,
 }
 
-impl Postgres {
+impl Archiver {
     /// Whether `pg_wal` has files that this member was to archive. Those of a copy or of an unfinished rewind came from
     /// the source, and may be incomplete.
     pub(crate) async fn has_unarchived_wal(&self) -> Result<bool, PgError> {
-        let markers = self.0.markers.clone();
-        let has_files = self.files(move |config| {
+        let markers = self.markers.clone();
+        let has_files = self.files.run(move |config| {
             let is_own = data_dir::is_complete(&config.data_dir, &markers)
                 && markers.find(Marker::Rewind).is_none()
                 && !has_backup_label(&config.data_dir);
@@ -73,7 +74,7 @@ impl Postgres {
         match has_files.await {
             Ok(false) => Ok(false),
             // An empty command only suspends archiving, and the mode may be unknown after a stall.
-            _ if self.setting_after_restart("archive_mode").await.as_deref() == Some("off") => Ok(false),
+            _ if self.configurator.setting_after_restart("archive_mode").await.as_deref() == Some("off") => Ok(false),
             other => other,
         }
     }
@@ -90,36 +91,37 @@ impl Postgres {
     /// A former primary that was started without an upstream still has its unarchived WAL in `pg_wal`. It recycles none
     /// before it has replayed a new checkpoint, so each standby is searched when it has an upstream, until that succeeds.
     fn keep_wal_of_standby(&self, probe: &Probe) {
-        let is_standby = probe.live().is_some_and(|live| !live.is_primary()) && self.role() != Role::Promoted;
-        let Ok(mut search) = Arc::clone(&self.0.kept_wal.search).try_lock_owned() else { return };
-        if !is_standby || self.is_busy() || !self.has_upstream() {
+        let is_standby = probe.live().is_some_and(|live| !live.is_primary()) && self.lifecycle.role() != Role::Promoted;
+        let Ok(mut search) = Arc::clone(&self.kept_wal.search).try_lock_owned() else { return };
+        if !is_standby || self.lifecycle.is_busy() || !self.startup.has_upstream() {
             search.failing = None;
             return;
         }
-        let Some(pid) = self.postmaster().map(|postmaster| postmaster.pid) else { return };
+        let Some(pid) = self.connector.postmaster().map(|postmaster| postmaster.pid) else { return };
         if search.postmaster != pid {
             *search = Search { postmaster: pid, due: Some(mono()), pause: FIRST_RETRY, ..Search::default() };
         }
         if search.due.is_none_or(|due| mono() < due) {
             return;
         }
-        let postgres = self.clone();
+        let archiver = self.clone();
         tokio::spawn(async move {
             let unsaved = std::mem::take(&mut search.unsaved);
-            let _ = postgres
-                .files(move |config| Ok(unsaved.iter().any(|file| report_if_recycled(&config.data_dir, file))))
+            let _ = archiver
+                .files
+                .run(move |config| Ok(unsaved.iter().any(|file| report_if_recycled(&config.data_dir, file))))
                 .await;
-            match postgres.save_wal_of_standby(pid).await {
+            match archiver.save_wal_of_standby(pid).await {
                 Ok(()) => (search.due, search.failing) = (None, None),
                 Err(PgError::Cancelled) => {}
                 Err(error) => {
                     tracing::error!("cannot save the unarchived WAL, will retry: {}", error.with_causes());
-                    search.failing.get_or_insert_with(|| postgres.watch(Wait::KeptWal)).set_waits_for(format!(
+                    search.failing.get_or_insert_with(|| archiver.waits.watch(Wait::KeptWal)).set_waits_for(format!(
                         "the archive or free space; this standby will recycle the WAL, so take a new backup: {}",
                         error.with_causes()
                     ));
                     search.unsaved =
-                        postgres.files(|config| wal::unarchived(&config.data_dir)).await.unwrap_or_default();
+                        archiver.files.run(|config| wal::unarchived(&config.data_dir)).await.unwrap_or_default();
                     search.due = Some(mono() + search.pause);
                     search.pause = LONGEST_RETRY.min(search.pause * 2);
                 }
@@ -129,8 +131,8 @@ impl Postgres {
 
     async fn save_wal_of_standby(&self, pid: i32) -> Result<(), PgError> {
         // With `always`, the standby's own archiver is at work on these files.
-        if !self.files(|config| Ok(has_marked_wal_ready(&config.data_dir))).await?
-            || self.setting_after_restart("archive_mode").await.as_deref() == Some("always")
+        if !self.files.run(|config| Ok(has_marked_wal_ready(&config.data_dir))).await?
+            || self.configurator.setting_after_restart("archive_mode").await.as_deref() == Some("always")
             || !self.has_unarchived_wal().await?
         {
             return Ok(());
@@ -140,7 +142,7 @@ impl Postgres {
         tracing::warn!("{}; archiving it from pg_wal instead", error.with_causes());
         // A rewind may overwrite the files of a stopped server.
         let stops = async {
-            while self.postmaster().is_some_and(|postmaster| postmaster.pid == pid) {
+            while self.connector.postmaster().is_some_and(|postmaster| postmaster.pid == pid) {
                 tokio::time::sleep(STOP_CHECK_INTERVAL).await;
             }
         };
@@ -151,32 +153,33 @@ impl Postgres {
     }
 
     async fn archive_wal_of_standby(&self, command: &str) -> Result<(), PgError> {
-        let cancel = CancelToken::default().watched_by(self, Wait::KeptWal);
-        for file in self.files(|config| wal::unarchived(&config.data_dir)).await? {
+        let cancel = CancelToken::default().watched_by(&self.waits, Wait::KeptWal);
+        for file in self.files.run(|config| wal::unarchived(&config.data_dir)).await? {
             // A job may archive these files itself, and a primary does.
-            if self.is_busy() || matches!(self.role(), Role::Promoted | Role::Primary) {
+            if self.lifecycle.is_busy() || matches!(self.lifecycle.role(), Role::Promoted | Role::Primary) {
                 return Err(PgError::Cancelled);
             }
             let archived = self.archive(command, &Path::new("pg_wal").join(&file), &cancel).await;
-            self.files(move |config| {
-                if report_if_recycled(&config.data_dir, &file) {
-                    return Ok(());
-                }
-                archived?;
-                wal::mark_done(&config.data_dir, &file)
-                    .map_err(PgError::file("marking WAL as archived in", &config.data_dir))
-            })
-            .await?;
+            self.files
+                .run(move |config| {
+                    if report_if_recycled(&config.data_dir, &file) {
+                        return Ok(());
+                    }
+                    archived?;
+                    wal::mark_done(&config.data_dir, &file)
+                        .map_err(PgError::file("marking WAL as archived in", &config.data_dir))
+                })
+                .await?;
         }
         Ok(())
     }
 
     /// Takes over the files that the server has marked as ready.
     pub(crate) async fn keep_unarchived_wal(&self, method: Keep) -> Result<(), PgError> {
-        let (places, keeping) = (self.kept_wal_places(), Arc::clone(&self.0.kept_wal.keeping));
+        let (places, keeping) = (self.kept_wal_places(), Arc::clone(&self.kept_wal.keeping));
         // This wait has the deadline of a file operation, and the turn lasts as long as the thread.
-        let turn = self.files(move |_| Ok(keeping.blocking_lock_owned())).await?;
-        let kept = self.files(move |config| {
+        let turn = self.files.run(move |_| Ok(keeping.blocking_lock_owned())).await?;
+        let kept = self.files.run(move |config| {
             let _turn = turn;
             let mut result = Err(io::Error::other("the system identifier is unknown"));
             for place in places {
@@ -188,7 +191,7 @@ impl Postgres {
             result.map_err(PgError::file("keeping unarchived WAL next to", &config.data_dir))
         });
         let kept = kept.await;
-        self.0.kept_wal.is_checked.store(false, Ordering::Relaxed);
+        self.kept_wal.is_checked.store(false, Ordering::Relaxed);
         let (count, place) = kept?;
         tracing::warn!("kept {count} unarchived WAL files in {}; they are archived in the background", place.display());
         Ok(())
@@ -199,7 +202,7 @@ impl Postgres {
         let mut words = errors.rsplit(|c: char| !c.is_ascii_alphanumeric());
         let Some(segment) = words.find(|word| wal::is_segment(word)).map(str::to_owned) else { return false };
         let places = self.kept_wal_places();
-        let returned = self.files(move |config| {
+        let returned = self.files.run(move |config| {
             let Some(place) = places.iter().find(|place| is_kept(place, &segment)) else { return Ok(false) };
             copy_back(&config.data_dir, place, &segment, min_free).map_err(PgError::file("copying WAL from", place))
         });
@@ -209,27 +212,26 @@ impl Postgres {
     /// Called by each probe. It reads the disk only after the agent's or a standby's start, and after WAL was kept.
     pub(crate) fn archive_kept_wal_in_background(&self, probe: &Probe) {
         self.keep_wal_of_standby(probe);
-        if self.0.data.with(|data| data.system_id).is_none() || self.0.kept_wal.is_checked.swap(true, Ordering::Relaxed)
-        {
+        if self.data.with(|data| data.system_id).is_none() || self.kept_wal.is_checked.swap(true, Ordering::Relaxed) {
             return;
         }
-        let (postgres, places) = (self.clone(), self.kept_wal_places());
+        let (archiver, places) = (self.clone(), self.kept_wal_places());
         tokio::spawn(async move {
-            let _only_task = postgres.0.kept_wal.archiving.lock().await;
+            let _only_task = archiver.kept_wal.archiving.lock().await;
             for place in places {
-                postgres.archive_kept_wal(&place).await;
+                archiver.archive_kept_wal(&place).await;
             }
         });
     }
 
     /// The WAL of another cluster, such as the one before a major upgrade, must not reach this one's archive.
     fn kept_wal_places(&self) -> Vec<PathBuf> {
-        let Some(system_id) = self.0.data.with(|data| data.system_id) else { return Vec::new() };
-        self.0.markers.paths("unarchived").map(|path| path.join(system_id.to_string())).collect()
+        let Some(system_id) = self.data.with(|data| data.system_id) else { return Vec::new() };
+        self.markers.paths("unarchived").map(|path| path.join(system_id.to_string())).collect()
     }
 
     async fn archive_kept_wal(&self, place: &Path) {
-        let cancel = CancelToken::default().watched_by(self, Wait::KeptWal);
+        let cancel = CancelToken::default().watched_by(&self.waits, Wait::KeptWal);
         let mut failing: Option<ProgressWatch> = None;
         let (mut pause, mut failures) = (FIRST_RETRY, 0_usize);
         loop {
@@ -238,21 +240,21 @@ impl Postgres {
                 return tracing::warn!("the WAL in {} stays unarchived: the system ID has changed", place.display());
             }
             let directory = place.to_owned();
-            let Ok(files) = self.files(move |_| Ok(list_or_remove(&directory))).await else {
+            let Ok(files) = self.files.run(move |_| Ok(list_or_remove(&directory))).await else {
                 // The disk hangs. The next probe tries again.
-                return self.0.kept_wal.is_checked.store(false, Ordering::Relaxed);
+                return self.kept_wal.is_checked.store(false, Ordering::Relaxed);
             };
             // A file that the archive refuses must not hold up the others.
             let Some(file) = failures.checked_rem(files.len()).map(|index| files[index].clone()) else { return };
             let (directory, path) = (place.to_owned(), place.join("pg_wal").join(&file));
             let is_ours = self.kept_wal_places().contains(&directory);
             // It is shown from the first failure on, with the time since that attempt began.
-            failing.get_or_insert_with(|| self.watch(Wait::KeptWal).kept_in(place.to_owned()));
+            failing.get_or_insert_with(|| self.waits.watch(Wait::KeptWal).kept_in(place.to_owned()));
             let command = if is_ours { self.archive_command().await } else { None };
             let archived = match command {
                 Some(command) => self.archive(&command, &path, &cancel).await,
                 // A rehearsal that became a copy has no archive, and its WAL must not reach production's.
-                None if is_ours && self.config().is_isolated => Ok(()),
+                None if is_ours && self.config.get().is_isolated => Ok(()),
                 None => Err(PgError::Misconfigured(format!(
                     "there is no such command; copy the files to the archive, and remove {}",
                     place.display()
@@ -262,7 +264,7 @@ impl Postgres {
                 move |_: &_| forget(&directory, &file).map_err(PgError::file("removing a file in", &directory));
             match async {
                 archived?;
-                self.files(forget).await
+                self.files.run(forget).await
             }
             .await
             {

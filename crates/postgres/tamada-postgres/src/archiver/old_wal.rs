@@ -13,11 +13,12 @@ use std::{fs, io};
 
 use tamada_model::{ControlState, Lsn, PostgresConfig, WalBytes};
 
+use super::Archiver;
 use crate::archiver::kept_wal::has_marked_wal_ready;
 use crate::inspect::{control, data_dir, wal_sample};
 use crate::markers::{Marker, Markers};
 use crate::slots::slot_files;
-use crate::{CancelToken, DiskSpace, PgError, Postgres, wal};
+use crate::{CancelToken, DiskSpace, PgError, wal};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// With less, `why` reports a full disk.
@@ -62,7 +63,7 @@ pub(crate) fn segments_before<'a>(names: impl Iterator<Item = &'a String>, redo:
     old
 }
 
-/// The result of [`Postgres::free_space`].
+/// The result of [`Archiver::free_space`].
 #[derive(Default)]
 pub struct FreedSpace {
     pub removed_bytes: u64,
@@ -197,7 +198,7 @@ fn summarized_to(data_dir: &Path) -> Option<Lsn> {
     files.filter_map(|file| u64::from_str_radix(file.file_name().to_str()?.get(24..40)?, 16).ok()).max().map(Lsn::new)
 }
 
-impl Postgres {
+impl Archiver {
     /// Archives and removes the oldest WAL until there is room to run. It blocks on the disk, so the agent must not call it.
     ///
     /// # Errors
@@ -207,9 +208,10 @@ impl Postgres {
         if let Some(name) = give_up.iter().find(|name| !old.data_dir.join("pg_replslot").join(name).is_dir()) {
             return Err(PgError::Misconfigured(format!("this member has no replication slot {name}")));
         }
-        let mode = self.setting_after_restart("archive_mode").await;
+        let mode = self.configurator.setting_after_restart("archive_mode").await;
         let archives = mode.as_deref() != Some("off");
-        let has_archiver = (old.is_primary || mode.as_deref() == Some("always")) && self.discover().await?.is_some();
+        let has_archiver =
+            (old.is_primary || mode.as_deref() == Some("always")) && self.process.discover().await?.is_some();
         let (mut archive_error, mut to_keep) = (None, 0);
         if archives && old.missing_bytes > 0 && !has_archiver && has_marked_wal_ready(&old.data_dir) {
             archive_error = self.archive_backlog(&old).await.err();
@@ -220,10 +222,10 @@ impl Postgres {
     }
 
     async fn old_wal(&self) -> Result<OldWal, PgError> {
-        let (data_dir, markers) = (self.data_dir(), self.0.markers.clone());
-        let summarizes = self.setting_after_restart("summarize_wal").await.as_deref() == Some("on");
+        let (data_dir, markers) = (self.files.data_dir(), self.markers.clone());
+        let summarizes = self.configurator.setting_after_restart("summarize_wal").await.as_deref() == Some("on");
         require_own_checkpoint(&data_dir, &markers)?;
-        let control = control::run_pg_controldata(self.tools(), &data_dir, TIMEOUT).await?.control;
+        let control = control::run_pg_controldata(&self.tools, &data_dir, TIMEOUT).await?.control;
         let redo = control::value(&control, "Latest checkpoint's REDO location").and_then(Lsn::parse);
         let (Some(redo), Some(segment_size)) = (redo, control::segment_size(&control)) else {
             return Err(PgError::Misconfigured("pg_controldata does not show the last checkpoint".to_owned()));

@@ -8,11 +8,10 @@ use std::path::PathBuf;
 use tamada_model::{PendingConfiguration, PostgresConfig, Role};
 use tamada_pg_client::hba::members;
 
-use super::files;
 use super::last_good::LastGood;
 use super::parameters::{Parameters, role_class};
 use super::pending::Step;
-use crate::Postgres;
+use super::{Configurator, files};
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum AccessFile {
@@ -58,7 +57,7 @@ impl AccessFile {
     }
 }
 
-impl Postgres {
+impl Configurator {
     /// The text of each file that the configuration has a list for.
     pub(crate) fn wanted_access(
         &self,
@@ -66,8 +65,8 @@ impl Postgres {
         parameters: &Parameters,
         role: Role,
     ) -> Vec<(AccessFile, String)> {
-        let hosts = self.hba().member_hosts(config);
-        self.0.conf.with(|conf| {
+        let hosts = self.hba.member_hosts(config);
+        self.conf.with(|conf| {
             let (wanted, problems) = texts(config, parameters, role, &hosts, &mut conf.last_good);
             conf.pending.report(Step::Access, problems);
             wanted

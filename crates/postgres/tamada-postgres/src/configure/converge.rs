@@ -14,9 +14,9 @@ use std::time::Duration;
 use tamada_model::{PostgresConfig, Role};
 use tamada_os::clock::Deadline;
 
+use super::Configurator;
 use super::parameters::{manages_sync_names, role_class};
 use super::pending::Step;
-use crate::Postgres;
 use crate::supervisor::InProgress;
 
 /// After a failed write. Health checks can cause many cycles a second, so the interval is a time, not a cycle.
@@ -81,61 +81,63 @@ pub(crate) fn fingerprint(files: &[PathBuf]) -> u64 {
     hasher.finish()
 }
 
-impl Postgres {
+impl Configurator {
     /// Replaces the configuration at once. A running server is reloaded if anything changed, or with `force` (SIGHUP).
     /// Later HA cycles retry whatever fails.
     pub fn reconfigure(&self, config: PostgresConfig, force: bool) -> impl Future<Output = ()> + Send + use<> {
-        let changes_sync_names = manages_sync_names(&self.config()) != manages_sync_names(&config);
+        let changes_sync_names = manages_sync_names(&self.config.get()) != manages_sync_names(&config);
         self.replace_config(config);
-        let in_progress = changes_sync_names.then(|| InProgress::begin(&self.0.sync_names_writers));
-        let round = self.0.conf.with(|conf| InProgress::begin(&conf.schedule.rounds_running));
-        let postgres = self.clone();
+        let in_progress = changes_sync_names.then(|| self.changing_sync_names());
+        let round = self.conf.with(|conf| InProgress::begin(&conf.schedule.rounds_running));
+        let configurator = self.clone();
         async move {
             let _round = round;
             if force {
-                postgres.validator().forget_rejections();
-                postgres.0.conf.with(|conf| conf.last_good.unblock());
+                configurator.tools.validator().forget_rejections();
+                configurator.conf.with(|conf| conf.last_good.unblock());
             }
-            if postgres.custom_start().is_some() {
+            if configurator.lifecycle.custom_start().is_some() {
                 tracing::info!("Skipping PostgreSQL configuration update while in custom bootstrap.");
-            } else if postgres.postmaster().is_some() && postgres.role() != Role::Uninitialized {
-                postgres.0.conf.with(|conf| conf.reload.request(force));
-                return postgres.converge(in_progress).await;
+            } else if configurator.connector.postmaster().is_some()
+                && configurator.lifecycle.role() != Role::Uninitialized
+            {
+                configurator.conf.with(|conf| conf.reload.request(force));
+                return configurator.converge(in_progress).await;
             }
-            postgres.converge_within(Duration::ZERO);
-            postgres.converge_pgbackrest().await;
+            configurator.converge_within(Duration::ZERO);
+            configurator.converge_pgbackrest().await;
         }
     }
 
     /// In pause a changed configuration is still applied, as by Patroni, but files edited by hand are left alone.
     pub fn set_paused(&self, paused: bool) {
-        self.0.conf.with(|conf| conf.reload.paused = paused);
+        self.conf.with(|conf| conf.reload.paused = paused);
         self.converge_within(Duration::ZERO);
     }
 
     /// Makes an HA cycle start a round after at most this time.
     pub(crate) fn converge_within(&self, time: Duration) {
-        self.0.conf.with(|conf| conf.schedule.run_within(time));
+        self.conf.with(|conf| conf.schedule.run_within(time));
     }
 
     /// Called in every HA cycle with the [`fingerprint`] of the watched files. Never waits for the round it starts.
     pub(crate) fn converge_if_needed(&self, files: u64) {
-        let Some(pid) = self.0.postmaster.borrow().as_ref().map(|postmaster| postmaster.pid) else { return };
-        let role = self.role();
+        let Some(pid) = self.process.known_pid() else { return };
+        let role = self.lifecycle.role();
         // A job writes the files itself. A server must not be reloaded before its promotion is complete.
-        let is_in_transition = self.is_busy() || matches!(role, Role::Promoted | Role::Uninitialized);
-        if is_in_transition || self.custom_start().is_some() {
+        let is_in_transition = self.lifecycle.is_busy() || matches!(role, Role::Promoted | Role::Uninitialized);
+        if is_in_transition || self.lifecycle.custom_start().is_some() {
             return;
         }
-        if self.0.conf.with(|conf| conf.schedule.starts_round((files, pid, role_class(role)))) {
-            self.converge_in_background(self.checks_postponed_for());
+        if self.conf.with(|conf| conf.schedule.starts_round((files, pid, role_class(role)))) {
+            self.converge_in_background(self.lifecycle.checks_postponed_for());
         }
     }
 
     /// Starts a round now if an HA cycle could, and otherwise leaves it to the next cycle.
     pub(crate) fn converge_soon(&self) {
         self.converge_within(Duration::ZERO);
-        let last = self.0.conf.with(|conf| conf.schedule.fingerprint);
+        let last = self.conf.with(|conf| conf.schedule.fingerprint);
         if let Some((files, ..)) = last {
             self.converge_if_needed(files);
         }
@@ -143,15 +145,15 @@ impl Postgres {
 
     /// With `verify_after`, the files are still written at once, and another round verifies them.
     pub(crate) fn converge_in_background(&self, verify_after: Option<Duration>) {
-        let round = self.0.conf.with(|conf| InProgress::begin(&conf.schedule.rounds_running));
-        let postgres = self.clone();
+        let round = self.conf.with(|conf| InProgress::begin(&conf.schedule.rounds_running));
+        let configurator = self.clone();
         tokio::spawn(async move {
-            let Some(delay) = verify_after else { return postgres.converge(None).await };
-            postgres.converge_files(None).await;
+            let Some(delay) = verify_after else { return configurator.converge(None).await };
+            configurator.converge_files(None).await;
             drop(round);
             tokio::time::sleep(delay).await;
-            if !postgres.0.conf.with(|conf| conf.schedule.has_findings) {
-                postgres.converge_soon();
+            if !configurator.conf.with(|conf| conf.schedule.has_findings) {
+                configurator.converge_soon();
             }
         });
     }
@@ -165,15 +167,15 @@ impl Postgres {
 
     /// Returns `false` if the files must be left alone.
     async fn converge_files(&self, changing_sync_names: Option<InProgress>) -> bool {
-        self.0.conf.with(|conf| {
+        self.conf.with(|conf| {
             conf.schedule.due = Some(Deadline::after(FULL_CHECK));
             conf.schedule.has_findings = false;
         });
-        if self.0.lifecycle.with(|lifecycle| lifecycle.adopted_unfinished_bootstrap) {
+        if self.lifecycle.with(|lifecycle| lifecycle.adopted_unfinished_bootstrap) {
             return false;
         }
         // New values are checked before the lock is taken: a change of the synchronous standbys must not wait for that.
-        drop(self.valid_parameters(&self.config(), self.role()).await);
+        drop(self.valid_parameters(&self.config.get(), self.lifecycle.role()).await);
         if let Err(error) = self.apply().await {
             tracing::debug!("the configuration is not applied yet: {}", error.with_causes());
             self.converge_within(RETRY);
@@ -184,10 +186,10 @@ impl Postgres {
     }
 
     async fn converge_pgbackrest(&self) {
-        let problem = self.pgbackrest().write_config().await.err().map(|error| {
+        let problem = self.pgbackrest.write_config().await.err().map(|error| {
             self.converge_within(SLOW_RETRY);
             (PGBACKREST_ITEM.to_owned(), format!("cannot write pgBackRest's configuration: {}", error.with_causes()))
         });
-        self.0.conf.with(|conf| conf.pending.report(Step::PgBackRest, problem.into_iter().collect()));
+        self.conf.with(|conf| conf.pending.report(Step::PgBackRest, problem.into_iter().collect()));
     }
 }

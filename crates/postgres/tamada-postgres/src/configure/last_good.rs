@@ -12,9 +12,9 @@ use serde_json::{Value, json};
 use tamada_model::{PendingConfiguration, PostgresConfig, Role};
 
 use super::access::AccessFile;
-use super::files;
 use super::parameters::Parameters;
-use crate::{PgError, Postgres};
+use super::{Configurator, files};
+use crate::PgError;
 
 const FILE: &str = "tamada.last-good.json";
 
@@ -82,14 +82,14 @@ impl LastGood {
     }
 }
 
-impl Postgres {
+impl Configurator {
     /// Reads what an earlier agent left in the data directory. Does nothing after the first success.
     pub(crate) async fn load_last_good(&self) -> Result<(), PgError> {
-        if self.0.conf.with(|conf| conf.last_good.is_loaded) {
+        if self.conf.with(|conf| conf.last_good.is_loaded) {
             return Ok(());
         }
-        let (own, record) = self.files_quick(|config| Ok((files::read_agent_conf(config)?, read(config)))).await?;
-        self.0.conf.with(|conf| {
+        let (own, record) = self.files.run_quick(|config| Ok((files::read_agent_conf(config)?, read(config)))).await?;
+        self.conf.with(|conf| {
             if !std::mem::replace(&mut conf.last_good.is_loaded, true) {
                 conf.parameters = own.map(|own| own.parameters).unwrap_or_default();
                 conf.last_good.record = record.unwrap_or_else(|access| Record { access, ..Record::default() });
@@ -101,13 +101,14 @@ impl Postgres {
     /// Before the agent first replaces an access file that the server has run with, that file is the last good one.
     pub(crate) async fn remember_unmanaged_access(&self, config: &PostgresConfig, role: Role) {
         for file in AccessFile::ALL.into_iter().filter(|file| file.entries(config, role).is_some()) {
-            if self.0.conf.with(|conf| conf.last_good.access(file).is_some()) {
+            if self.conf.with(|conf| conf.last_good.access(file).is_some()) {
                 continue;
             }
-            if let Ok(Some(text)) = self.files_quick(move |config| Ok(fs::read_to_string(file.path(config)).ok())).await
+            if let Ok(Some(text)) =
+                self.files.run_quick(move |config| Ok(fs::read_to_string(file.path(config)).ok())).await
             {
                 let text = crate::roles::access::text_with(None, file, &text);
-                self.0.conf.with(|conf| {
+                self.conf.with(|conf| {
                     conf.last_good.record.access.entry(file).or_insert(text);
                 });
             }
@@ -116,15 +117,17 @@ impl Postgres {
 
     /// Changes the record. A record that cannot be saved still serves this agent.
     pub(crate) async fn update_last_good(&self, change: impl FnOnce(&mut Record) + RefUnwindSafe) {
-        let record = self.0.conf.with(|conf| {
+        let record = self.conf.with(|conf| {
             change(&mut conf.last_good.record);
             conf.last_good.record.clone()
         });
-        let saved = self.files_quick(move |config| {
+        let saved = self.files.run_quick(move |config| {
             files::write(config, &config.data_dir.join(FILE), &text(config.name.as_str(), &record))
         });
         if let Err(error) = saved.await {
-            self.validator().warn(vec![format!("cannot save the last good configuration: {}", error.with_causes())]);
+            self.tools
+                .validator()
+                .warn(vec![format!("cannot save the last good configuration: {}", error.with_causes())]);
         }
     }
 }

@@ -7,7 +7,8 @@ use std::time::Duration;
 use tamada_process::child;
 
 use super::parameters::Parameters;
-use crate::Postgres;
+use super::{Configurator, validate};
+use crate::supervisor::conf_path;
 use crate::tools::Tool;
 
 pub(crate) const PARAMETERS: [&str; 4] =
@@ -15,7 +16,7 @@ pub(crate) const PARAMETERS: [&str; 4] =
 pub(crate) const SEARCH_PATH: &str = "dynamic_library_path";
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-impl Postgres {
+impl Configurator {
     /// Parameter name → its first library that is not installed. Without `pg_config` nothing is known to be missing.
     pub(crate) async fn missing_libraries(&self, parameters: &Parameters) -> Parameters {
         let named = |name: &&str| Some(((*name).to_owned(), parameters.get(*name)?.clone()));
@@ -23,7 +24,7 @@ impl Postgres {
         if lists.is_empty() {
             return lists;
         }
-        let validator = self.validator();
+        let validator = self.tools.validator();
         let Some(libdir) = validator.libdir.get_or_init(|| self.find_libdir()).await else {
             return Parameters::new();
         };
@@ -41,7 +42,7 @@ impl Postgres {
 
     async fn missing_in(&self, lists: &Parameters, libdir: &str, search_path: &str) -> Parameters {
         let (lists, libdir, search_path) = (lists.clone(), libdir.to_owned(), search_path.to_owned());
-        let missing = self.files_quick(move |config| {
+        let missing = self.files.run_quick(move |config| {
             let first_missing = |(name, list): (String, String)| {
                 let search_path = if name == "local_preload_libraries" { "$libdir/plugins" } else { &search_path };
                 let is_installed = |library: &str| {
@@ -56,12 +57,19 @@ impl Postgres {
 
     /// `$libdir`, unless the `pg_config` that is found belongs to another major version.
     async fn find_libdir(&self) -> Option<String> {
-        let pg_config = self.tools().path(Tool::Postgres).with_file_name("pg_config");
+        let pg_config = self.tools.path(Tool::Postgres).with_file_name("pg_config");
         let output = child::output(child::with_args(child::command(&pg_config), ["--pkglibdir", "--version"]), TIMEOUT);
         let output = output.await.ok()?.stdout;
         let (libdir, version) = output.split_once("\nPostgreSQL ")?;
         let major = tamada_model::PgVersion::parse(version)?.major();
-        (major == self.tools().major()).then(|| libdir.to_owned())
+        (major == self.tools.major()).then(|| libdir.to_owned())
+    }
+
+    /// The value that the configuration files give a parameter, whether or not a server runs.
+    pub(crate) async fn setting_after_restart(&self, name: &str) -> Option<String> {
+        let config = self.config.get();
+        let args = [format!("--config-file={}", conf_path(&config).display())];
+        validate::value_after_restart(&self.tools, &config.data_dir, &args, name).await
     }
 }
 

@@ -3,21 +3,22 @@
 //! A running server keeps its TLS files, rules and program when they are damaged. Its other settings are checked after
 //! each reload, and its libraries by the comparison of the hosts.
 
+use super::Configurator;
 use super::access::AccessFile;
 use super::trial::start_problems;
 use super::verify::first_invalid_line;
+use crate::PgError;
 use crate::connect::StatementTimeout;
-use crate::{PgError, Postgres};
 
 /// The values of the next start.
 const TLS_SETTINGS: &str = "SELECT name, coalesce((SELECT setting FROM pg_file_settings AS file \
         WHERE lower(file.name) = known.name ORDER BY seqno DESC LIMIT 1), setting) \
     FROM pg_settings AS known WHERE name ~ '^ssl' AND context = 'sighup'";
 
-impl Postgres {
+impl Configurator {
     /// PostgreSQL's message, if it would not start.
     pub async fn try_next_start(&self) -> Result<Option<String>, PgError> {
-        let mut client = self.0.connector.connect_locally("diagnostics", StatementTimeout::Short).await?;
+        let mut client = self.connector.connect_locally("diagnostics", StatementTimeout::Short).await?;
         if let Some((line, error)) = first_invalid_line(&mut client, AccessFile::Hba).await? {
             return Ok(Some(format!("line {line} of pg_hba.conf is invalid: {error}")));
         }
@@ -26,7 +27,7 @@ impl Postgres {
         drop(client);
         for (name, value) in settings.iter_mut().filter(|(_, value)| !value.is_empty()) {
             if name.ends_with("_file") || name.ends_with("_dir") {
-                *value = self.data_dir().join(&*value).display().to_string();
+                *value = self.files.data_dir().join(&*value).display().to_string();
             }
         }
         // Such a command may ask a person, so only the program is tried.

@@ -12,9 +12,9 @@ use tamada_model::{
 use super::converge::SLOW_RETRY;
 use super::pending::Step;
 use super::validate::Validator;
-use super::{controlled, files, recovery};
+use super::{Configurator, controlled, files, recovery};
+use crate::PgError;
 use crate::inspect::control;
-use crate::{PgError, Postgres};
 
 pub type Parameters = BTreeMap<String, String>;
 
@@ -27,7 +27,7 @@ pub(crate) fn role_class(role: Role) -> &'static str {
     }
 }
 
-impl Postgres {
+impl Configurator {
     /// What postgresql.conf should say for `role`. A value that PostgreSQL would refuse is reported and not applied.
     pub(crate) async fn wanted_parameters(&self, config: &PostgresConfig, role: Role) -> Result<Parameters, PgError> {
         self.load_last_good().await?;
@@ -42,7 +42,7 @@ impl Postgres {
         if self.needs_feedback().await {
             parameters.insert(FEEDBACK.to_owned(), "on".to_owned());
         }
-        self.0.conf.with(|conf| {
+        self.conf.with(|conf| {
             problems.extend(conf.last_good.replace_blocked(&mut parameters));
             conf.pending.report(Step::Parameters, problems);
         });
@@ -58,8 +58,8 @@ impl Postgres {
         let (mut parameters, mut warnings) = controlled::values(config);
         parameters.extend(configured(config, role, &mut warnings));
         make_absolute(config, &mut parameters);
-        self.validator().warn(warnings);
-        let refused = self.validator().remove_invalid(self.tools(), &mut parameters).await;
+        self.tools.validator().warn(warnings);
+        let refused = self.tools.validator().remove_invalid(&self.tools, &mut parameters).await;
         (parameters, refused)
     }
 
@@ -77,7 +77,7 @@ impl Postgres {
 
     /// Like [`Self::check_parameters`], for other parameters than the configured ones.
     pub async fn try_parameters(&self, parameters: Document) -> BTreeSet<String> {
-        let config = PostgresConfig { parameters, role_parameters: BTreeMap::new(), ..(*self.config()).clone() };
+        let config = PostgresConfig { parameters, role_parameters: BTreeMap::new(), ..(*self.config.get()).clone() };
         Self::check_parameters(&config).await
     }
 
@@ -86,7 +86,7 @@ impl Postgres {
         let mut problems = self.missing_libraries(parameters).await;
         for (name, problem) in &mut problems {
             *problem = format!("library \"{problem}\" in {name} is not installed on this host");
-            if self.0.conf.with(|conf| conf.parameters.get(name) != parameters.get(name)) {
+            if self.conf.with(|conf| conf.parameters.get(name) != parameters.get(name)) {
                 parameters.remove(name);
                 problem.push_str(", so the value is not applied");
             }
@@ -98,10 +98,10 @@ impl Postgres {
     /// A refused value must not reset the parameter to its default.
     async fn keep_previous_values(&self, parameters: &mut Parameters, problems: &mut PendingConfiguration) {
         let was_refused = |name: &String| problems.contains_key(name) && !parameters.contains_key(name);
-        let mut previous: Parameters = self.0.conf.with(|conf| conf.parameters.clone());
+        let mut previous: Parameters = self.conf.with(|conf| conf.parameters.clone());
         previous.retain(|name, _| was_refused(name));
         // An older release may have written the refused value itself.
-        self.validator().remove_invalid(self.tools(), &mut previous).await;
+        self.tools.validator().remove_invalid(&self.tools, &mut previous).await;
         for (name, value) in previous {
             problems.entry(name.clone()).or_default().push_str(&format!("; keeping '{value}'"));
             parameters.insert(name, value);
@@ -111,14 +111,14 @@ impl Postgres {
 
 const FEEDBACK: &str = "hot_standby_feedback";
 
-impl Postgres {
+impl Configurator {
     /// Whether logical slots need `hot_standby_feedback`. A restarted agent keeps the value that is in the file:
     /// catalog rows that the primary vacuums while feedback is off are gone for good.
     pub(crate) async fn needs_feedback(&self) -> bool {
-        if let Some(decided) = self.0.conf.with(|conf| conf.feedback) {
+        if let Some(decided) = self.conf.with(|conf| conf.feedback) {
             return decided;
         }
-        let written = self.files(|config| files::written_value(config, FEEDBACK)).await;
+        let written = self.files.run(|config| files::written_value(config, FEEDBACK)).await;
         written.is_ok_and(|value| value.as_deref() == Some("on"))
     }
 }

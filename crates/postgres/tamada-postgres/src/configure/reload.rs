@@ -9,13 +9,13 @@ use tamada_model::{PendingConfiguration, PostgresConfig, Role};
 
 use super::access::AccessFile;
 use super::converge::{RETRY, fingerprint};
-use super::files;
 use super::parameters::{Parameters, SYNC_NAMES};
 use super::pending::Step;
+use super::{ConfigLock, Configurator, files};
+use crate::PgError;
 use crate::callbacks::Callback;
 use crate::state::ConfState;
-use crate::supervisor::{ConfigLock, InProgress, conf_path};
-use crate::{PgError, Postgres};
+use crate::supervisor::conf_path;
 
 pub(crate) const CONF: &str = "postgresql.conf";
 
@@ -64,7 +64,7 @@ impl ReloadState {
     }
 }
 
-impl Postgres {
+impl Configurator {
     pub(crate) async fn apply(&self) -> Result<(), PgError> {
         self.apply_locked(&self.lock_config().await?).await
     }
@@ -74,24 +74,24 @@ impl Postgres {
     /// # Errors
     /// `postgresql.conf` could not be written, or the server could not be signalled.
     pub(crate) async fn apply_locked(&self, config_lock: &ConfigLock) -> Result<(), PgError> {
-        let role = self.role();
+        let role = self.lifecycle.role();
         // Read before the configuration: a request that arrives later may bring another one.
-        let requested = self.0.conf.with(|conf| conf.reload.requested);
-        let config = self.config();
+        let requested = self.conf.with(|conf| conf.reload.requested);
+        let config = self.config.get();
         let written = self.write_files(config_lock, &config, role).await;
-        let files = self.files_quick(|config| Ok(fingerprint(&files::loaded_by_server(config)))).await?;
-        let reloads = self.0.conf.with(|conf| conf.reload.should_reload(files));
+        let files = self.files.run_quick(|config| Ok(fingerprint(&files::loaded_by_server(config)))).await?;
+        let reloads = self.conf.with(|conf| conf.reload.should_reload(files));
         if reloads {
             tracing::info!("Reloading PostgreSQL configuration.");
             self.signal_reload().await?;
         }
         let is_complete = written?;
         if requested && reloads {
-            self.fire(Callback::OnReload, role);
+            self.callbacks.fire(Callback::OnReload, role);
         } else if requested && is_complete {
             tracing::info!("No PostgreSQL configuration items changed, nothing to reload.");
         }
-        self.0.conf.with(|conf| conf.reload.requested &= !(requested && is_complete));
+        self.conf.with(|conf| conf.reload.requested &= !(requested && is_complete));
         Ok(())
     }
 
@@ -107,12 +107,12 @@ impl Postgres {
     ) -> Result<bool, PgError> {
         let wanted = self.wanted_parameters(config, role).await?;
         // A custom bootstrap runs with makeshift rules that must never come back.
-        if self.custom_start().is_none() {
+        if self.lifecycle.custom_start().is_none() {
             self.remember_unmanaged_access(config, role).await;
         }
         let access = self.wanted_access(config, &wanted, role);
         // The server may have been stopped meanwhile, and a job may be replacing the data directory.
-        self.postmaster().ok_or_else(not_running)?;
+        self.connector.postmaster().ok_or_else(not_running)?;
         let mut failed = PendingConfiguration::new();
         let mut record_failure = |file: &str, result: &Result<(), PgError>| {
             if let Err(error) = result {
@@ -129,7 +129,7 @@ impl Postgres {
         if !is_complete {
             self.converge_within(RETRY);
         }
-        self.0.conf.with(|conf| conf.pending.report(Step::Write, failed));
+        self.conf.with(|conf| conf.pending.report(Step::Write, failed));
         written.map(|()| is_complete)
     }
 
@@ -147,19 +147,19 @@ impl Postgres {
     ) -> Result<(), PgError> {
         let recovery = self.recovery_to_write().await?;
         let text = files::render(config, &wanted, &recovery);
-        if !self.0.conf.with(|conf| conf.reload.should_write(CONF, &text)) {
+        if !self.conf.with(|conf| conf.reload.should_write(CONF, &text)) {
             return Ok(());
         }
-        let changes_sync_names = self.0.conf.with(|conf| conf.parameters.get(SYNC_NAMES) != wanted.get(SYNC_NAMES));
-        let in_progress = changes_sync_names.then(|| InProgress::begin(&self.0.sync_names_writers));
+        let changes_sync_names = self.conf.with(|conf| conf.parameters.get(SYNC_NAMES) != wanted.get(SYNC_NAMES));
+        let in_progress = changes_sync_names.then(|| self.changing_sync_names());
         let (written, config_lock) = (wanted.clone(), ConfigLock::clone(config_lock));
-        let done = self.files_quick(move |config| {
+        let done = self.files.run_quick(move |config| {
             let _held_until_written = (in_progress, config_lock);
             let changed = files::write_conf(config, &written, &recovery)?;
             files::clean_auto_conf(config).map(|()| changed)
         });
-        let changed = done.await.inspect_err(|_| self.0.conf.with(ConfState::doubt))?;
-        let before = self.0.conf.with(|conf| {
+        let changed = done.await.inspect_err(|_| self.conf.with(ConfState::doubt))?;
+        let before = self.conf.with(|conf| {
             conf.reload.record_write(CONF, text, changed);
             conf.record_written(wanted.clone())
         });
@@ -169,11 +169,11 @@ impl Postgres {
 
     /// The recovery parameters of a standby stay as they are until the agent has chosen its upstream.
     pub(crate) async fn recovery_to_write(&self) -> Result<Parameters, PgError> {
-        let chosen = self.0.conf.with(|conf| conf.recovery.clone());
+        let chosen = self.conf.with(|conf| conf.recovery.clone());
         if !chosen.is_empty() {
             return Ok(chosen);
         }
-        let found = self.files_quick(|config| match files::read_agent_conf(config)? {
+        let found = self.files.run_quick(|config| match files::read_agent_conf(config)? {
             _ if !config.data_dir.join("standby.signal").exists() => Ok(Parameters::new()),
             Some(own) if !own.recovery.is_empty() => Ok(own.recovery),
             Some(_) | None => Err(PgError::Misconfigured(format!(
@@ -185,17 +185,17 @@ impl Postgres {
     }
 
     async fn write_access(&self, config_lock: &ConfigLock, file: AccessFile, text: String) -> Result<(), PgError> {
-        if !self.0.conf.with(|conf| conf.reload.should_write(file.name(), &text)) {
+        if !self.conf.with(|conf| conf.reload.should_write(file.name(), &text)) {
             return Ok(());
         }
-        let written = crate::roles::access::text_with(self.0.connector.restored_access.get().as_ref(), file, &text);
+        let written = crate::roles::access::text_with(self.connector.restored_access.get().as_ref(), file, &text);
         let config_lock = ConfigLock::clone(config_lock);
-        let changed = self.files_quick(move |config| {
+        let changed = self.files.run_quick(move |config| {
             let _held_until_written = config_lock;
             files::write_changed(config, &file.path(config), &written)
         });
         let changed = changed.await?;
-        self.0.conf.with(|conf| conf.reload.record_write(file.name(), text, changed));
+        self.conf.with(|conf| conf.reload.record_write(file.name(), text, changed));
         Ok(())
     }
 
@@ -203,23 +203,23 @@ impl Postgres {
         let names: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
         for name in names.into_iter().filter(|name| !before.is_empty() && before.get(*name) != after.get(*name)) {
             let [old, new] = [before, after].map(|values| values.get(name).map_or("None", String::as_str));
-            let restart = if self.validator().needs_restart(name) { " (restart might be required)" } else { "" };
+            let restart = if self.tools.validator().needs_restart(name) { " (restart might be required)" } else { "" };
             tracing::info!("Changed {name} from '{old}' to '{new}'{restart}");
         }
     }
 
     /// As `pg_ctl reload`.
     pub(crate) async fn signal_reload(&self) -> Result<(), PgError> {
-        let files = self.files_quick(|config| Ok(fingerprint(&files::loaded_by_server(config)))).await.ok();
+        let files = self.files.run_quick(|config| Ok(fingerprint(&files::loaded_by_server(config)))).await.ok();
         // SIGHUP would kill a postmaster that has only just been launched. It handles signals before it writes its port.
-        let postmaster = self.discover().await?.filter(|postmaster| postmaster.port.is_some());
-        let path = self.data_dir();
+        let postmaster = self.process.discover().await?.filter(|postmaster| postmaster.port.is_some());
+        let path = self.files.data_dir();
         postmaster
             .ok_or_else(not_running)?
             .signal(Signal::HUP)
             .map_err(PgError::file("reloading the server in", &path))?;
-        self.0.conf.with(|conf| (conf.reload.loaded, conf.reload.reload_needed) = (files, false));
-        self.0.server.with(|server| server.recovery_cache = Default::default());
+        self.conf.with(|conf| (conf.reload.loaded, conf.reload.reload_needed) = (files, false));
+        self.server.with(|server| server.recovery_cache = Default::default());
         Ok(())
     }
 }

@@ -2,21 +2,22 @@
 
 use tamada_model::PostgresConfig;
 
+use super::Configurator;
 use super::parameters::Parameters;
-use crate::{DiskSpace, Postgres};
+use crate::DiskSpace;
 
 const LIMIT: &str = "max_slot_wal_keep_size";
 
-impl Postgres {
+impl Configurator {
     /// A configured value wins. The last value stays while the size cannot be read.
     pub(super) async fn derive_slot_limit(&self, config: &PostgresConfig, parameters: &mut Parameters) {
         let percent = config.max_slot_wal_keep_percent;
         if percent == 0 || parameters.contains_key(LIMIT) {
             return;
         }
-        let space = self.files_quick(|config| Ok(DiskSpace::of(&config.data_dir.join("pg_wal")).ok())).await;
+        let space = self.files.run_quick(|config| Ok(DiskSpace::of(&config.data_dir.join("pg_wal")).ok())).await;
         let derived = space.ok().flatten().and_then(|space| limit(space.size(), percent));
-        let value = derived.or_else(|| self.0.conf.with(|conf| conf.parameters.get(LIMIT).cloned()));
+        let value = derived.or_else(|| self.conf.with(|conf| conf.parameters.get(LIMIT).cloned()));
         parameters.extend(value.map(|value| (LIMIT.to_owned(), value)));
     }
 }

@@ -8,12 +8,18 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tamada_model::document::{boolean, truthy};
-use tamada_model::{DYNAMIC_FILE, MemberName, Mono, POSTGRES_PORT, PgMajor, PostgresConfig, RemoteMember, SyncNames};
+use tamada_model::{
+    DYNAMIC_FILE, MemberName, Mono, POSTGRES_PORT, PgMajor, PostgresConfig, RemoteMember, SyncNames, Upstream,
+};
 use tamada_os::clock::mono;
 use tamada_pg_client::Client;
 use tamada_pg_client::dsn::Dsn;
 
-use crate::{PgError, Postgres};
+use super::recovery::{self, Recovery};
+use crate::PgError;
+use crate::connect::Connector;
+use crate::guarded::Guarded;
+use crate::supervisor::{Common, SharedConfig};
 
 /// Commits on the source wait about this long after an operator has listed the plain name.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
@@ -110,20 +116,44 @@ impl SourceName {
     }
 }
 
-impl Postgres {
+/// Checks how the source of a standby cluster treats this member's name.
+#[derive(Clone)]
+pub(crate) struct SourceNames {
+    config: SharedConfig,
+    connector: Connector,
+    /// Updated while this member follows the source of a standby cluster.
+    source_name: Guarded<SourceName>,
+}
+
+impl SourceNames {
+    pub(crate) fn new(common: &Common) -> Self {
+        Self { config: common.config.clone(), connector: common.connector.clone(), source_name: Guarded::default() }
+    }
+
+    /// A standby's recovery parameters, with the name that its source accepts.
+    pub(crate) fn recovery_for(&self, upstream: &Upstream, major: PgMajor) -> Recovery {
+        let config = self.config.get();
+        self.source_name.with(|name| recovery::for_standby(&config, upstream, name, major))
+    }
+
+    pub(crate) fn adopt(&self, primary_conninfo: &str) {
+        let config = self.config.get();
+        self.source_name.with(|source_name| source_name.adopt(primary_conninfo, &config.name));
+    }
+
     /// Asks the source in the background if that is due. The name stays as it is while no server answers.
     pub(crate) fn check_name_at(&self, source: &RemoteMember) {
         let Some((hosts, port)) = address(source) else { return };
-        if !self.0.source_name.with(SourceName::begins_check) {
+        if !self.source_name.with(SourceName::begins_check) {
             return;
         }
-        let (postgres, slot) = (self.clone(), source.primary_slot_name.clone());
+        let (names, slot) = (self.clone(), source.primary_slot_name.clone());
         tokio::spawn(async move {
             let mut listing = None;
             for host in hosts.split(',').map(str::trim) {
-                let answer = postgres.listing(host, port, slot.as_deref()).await;
+                let answer = names.listing(host, port, slot.as_deref()).await;
                 let has_failed = answer.is_err();
-                let is_new = postgres.0.source_name.with(|name| name.starts_failing(host, port, has_failed));
+                let is_new = names.source_name.with(|name| name.starts_failing(host, port, has_failed));
                 match answer {
                     Ok(found) => listing = listing.max(Some(found)),
                     Err(error) if is_new => tracing::warn!(
@@ -134,13 +164,13 @@ impl Postgres {
                     Err(error) => tracing::debug!("cannot read synchronous_standby_names: {}", error.with_causes()),
                 }
             }
-            postgres.record_listing(listing, (hosts, port));
+            names.record_listing(listing, (hosts, port));
         });
     }
 
     fn record_listing(&self, listing: Option<Listing>, source: (String, u16)) {
-        let config = self.config();
-        self.0.source_name.with(|state| {
+        let config = self.config.get();
+        self.source_name.with(|state| {
             (state.is_checking, state.checked_at) = (false, Some(mono()));
             let Some(listing) = listing else { return };
             let plain_for = state.wants_plain(listing, &source, mono()).then_some(source);
@@ -159,22 +189,22 @@ impl Postgres {
     }
 
     async fn listing(&self, host: &str, port: u16, own_slot: Option<&str>) -> Result<Listing, PgError> {
-        let config = self.config();
-        let mut replication = self.0.connector.connect_replication_to(host, port).await?;
+        let config = self.config.get();
+        let mut replication = self.connector.connect_replication_to(host, port).await?;
         let text = replication.query_row("SHOW synchronous_standby_names").await?.text(0);
         let names = SyncNames::parse(&text).names;
         let lists = |name: &MemberName| names.iter().any(|listed| name.is_application(listed.as_str()));
         if !lists(&config.name) || lists(&qualified(&config)) {
             return Ok(Listing::NotListed);
         }
-        let refusal = self.0.source_name.with(|name| name.refused_sql.clone());
+        let refusal = self.source_name.with(|name| name.refused_sql.clone());
         let has_refused = refusal.is_some_and(|(value, at)| value == text && mono().since(at) < REFUSAL_INTERVAL);
         let is_managed = if has_refused { None } else { self.is_in_synchronous_mode(host, port).await? };
         if let Some(is_managed) = is_managed {
             return Ok(if is_managed { Listing::ForItsMember } else { Listing::ByOperator });
         }
         if !has_refused {
-            self.0.source_name.with(|name| name.refused_sql = Some((text, mono())));
+            self.source_name.with(|name| name.refused_sql = Some((text, mono())));
         }
         let is_members = has_member_slot(&mut replication, &config.name, own_slot).await?;
         Ok(if is_members { Listing::ForItsMember } else { Listing::ByUnknown })
@@ -188,17 +218,17 @@ impl Postgres {
         let query = format!(
             "SELECT pg_catalog.convert_from(pg_catalog.pg_read_binary_file('{DYNAMIC_FILE}', 0, 10000000, true), 'UTF8')"
         );
-        let read = async { Ok(self.0.connector.connect_to(host, port).await?.query_row(&query).await?) };
+        let read = async { Ok(self.connector.connect_to(host, port).await?.query_row(&query).await?) };
         match read.await {
             Ok(row) => {
-                self.0.source_name.with(|name| name.sql_has_failed = false);
+                self.source_name.with(|name| name.sql_has_failed = false);
                 let dynamic: serde_json::Value = serde_json::from_str(&row.text(0)).unwrap_or_default();
                 let mode = &dynamic["synchronous_mode"];
                 Ok(Some(boolean(mode).unwrap_or_else(|| truthy(mode))))
             }
             Err(PgError::Refused { sqlstate, .. }) if is_denial(&sqlstate) => Ok(None),
             Err(error @ PgError::ConnectionFailed { .. }) => {
-                let is_repeated = self.0.source_name.with(|name| std::mem::replace(&mut name.sql_has_failed, true));
+                let is_repeated = self.source_name.with(|name| std::mem::replace(&mut name.sql_has_failed, true));
                 if is_repeated { Ok(None) } else { Err(error) }
             }
             Err(error) => Err(error),

@@ -4,10 +4,10 @@
 //! changes both, also before a promotion, and there is no state to lose. A server that cannot decode, or is too old,
 //! gets no parameter, so the same configuration serves every version.
 
-use tamada_model::{PendingConfiguration, PgMajor, PgVersion, PostgresConfig, SyncNames};
+use tamada_model::{PendingConfiguration, PgMajor, PgVersion, PostgresConfig, SyncNames, units};
 
+use super::Configurator;
 use super::parameters::{Parameters, SYNC_NAMES};
-use crate::Postgres;
 
 pub(crate) const STANDBY_SLOTS: &str = "synchronized_standby_slots";
 pub(crate) const SLOT_SYNC: &str = "sync_replication_slots";
@@ -18,7 +18,7 @@ fn is_supported(version: PgVersion) -> bool {
     !matches!(version.number(), ..170_007 | 180_000)
 }
 
-impl Postgres {
+impl Configurator {
     pub(super) async fn derive_slot_parameters(
         &self,
         config: &PostgresConfig,
@@ -27,13 +27,13 @@ impl Postgres {
     ) {
         let (manages, syncs) = (config.manage_synchronized_standby_slots, self.derives_native_sync());
         // From version 19 a logical slot raises the WAL level by itself.
-        let decodes =
-            parameters.get("wal_level").is_some_and(|level| level == "logical") || self.major() >= PgMajor::of(19);
+        let decodes = parameters.get("wal_level").is_some_and(|level| level == "logical")
+            || self.connector.major() >= PgMajor::of(19);
         if !(decodes && (manages || syncs)) {
             return;
         }
-        let release = self.release().await;
-        if release.is_none() && self.major() >= PgMajor::of(17) {
+        let release = self.process.release().await;
+        if release.is_none() && self.connector.major() >= PgMajor::of(17) {
             let problem = format!("{SETTING} needs the version of PostgreSQL, and `postgres --version` has failed");
             problems.insert(SETTING.to_owned(), problem);
         }
@@ -51,14 +51,25 @@ impl Postgres {
 
     /// Whether consumers of failover slots wait for the standbys when this server is the primary.
     pub(crate) fn holds_consumers(&self) -> bool {
-        self.config().manage_synchronized_standby_slots
-            && self.0.server.with(|server| server.version).is_some_and(is_supported)
+        self.config.get().manage_synchronized_standby_slots
+            && self.server.with(|server| server.version).is_some_and(is_supported)
+    }
+
+    /// Whether `sync_replication_slots` is on unless it is configured.
+    pub(crate) fn derives_native_sync(&self) -> bool {
+        let decided = self.conf.with(|conf| conf.native_sync);
+        decided.unwrap_or_else(|| self.is_slot_sync_written())
+    }
+
+    pub(crate) fn is_slot_sync_written(&self) -> bool {
+        self.conf.with(|conf| conf.parameters.get(SLOT_SYNC).is_some_and(|value| units::boolean(value) == Some(true)))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Postgres;
 
     #[tokio::test]
     async fn an_unknown_release_is_a_problem_if_it_may_have_the_parameter() {
@@ -68,7 +79,7 @@ mod tests {
             let mut parameters = Parameters::from([("wal_level".to_owned(), "logical".to_owned())]);
             let postgres = Postgres::new(config.clone(), PgMajor::of(major));
             let mut problems = PendingConfiguration::new();
-            postgres.derive_slot_parameters(&config, &mut parameters, &mut problems).await;
+            postgres.0.configurator.derive_slot_parameters(&config, &mut parameters, &mut problems).await;
             assert_eq!(problems.contains_key(SETTING), is_problem, "{major}");
         }
     }

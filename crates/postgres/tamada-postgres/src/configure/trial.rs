@@ -12,10 +12,10 @@ use super::converge::PGBACKREST_ITEM;
 use super::libraries::SEARCH_PATH;
 use super::parameters::{Parameters, configured};
 use super::validate::{Validator, file_in_memory};
-use super::{controlled, recovery};
+use super::{Configurator, controlled, recovery};
+use crate::PgError;
 use crate::tools::Tool;
 use crate::upgrade::huge_pages::Pool;
-use crate::{PgError, Postgres};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// PostgreSQL refuses the first two together, after it has loaded the libraries and logged the size of its shared
@@ -32,13 +32,13 @@ pub struct Applied {
     pub warnings: Vec<String>,
 }
 
-impl Postgres {
+impl Configurator {
     /// What would go wrong with `proposed` in any role, and does not with the present configuration.
     ///
     /// # Errors
     /// Each value is valid, but the second postmaster gave no result, for example on a member without data.
     pub async fn try_configuration(&self, proposed: &PostgresConfig) -> Result<BTreeSet<String>, PgError> {
-        let (present, mut tried) = (self.config(), BTreeSet::new());
+        let (present, mut tried) = (self.config.get(), BTreeSet::new());
         let is_ignored = |name: &&String| {
             recovery::is_recovery_parameter(name) && proposed.parameters.get(*name) != present.parameters.get(*name)
         };
@@ -78,7 +78,7 @@ impl Postgres {
     }
 
     async fn recovery_refusals(&self, config: &PostgresConfig) -> BTreeSet<String> {
-        let mut found = self.refusals(&mut recovery::translated(&config.recovery_conf, self.major())).await;
+        let mut found = self.refusals(&mut recovery::translated(&config.recovery_conf, self.connector.major())).await;
         let unknown = config.recovery_conf.keys().filter(|name| !recovery::is_recovery_parameter(name));
         found.extend(unknown.map(|name| format!("{name} in recovery_conf is not a recovery parameter")));
         found
@@ -91,14 +91,14 @@ impl Postgres {
         }
         let size = parameters.get("huge_page_size").and_then(|size| units::integer(size, Some("kB")));
         let (size, pid) =
-            (size.filter(|kb| *kb > 0).map(i64::unsigned_abs), self.postmaster().map(|server| server.pid));
-        self.files_quick(move |_| Ok(Some(Pool::read(size, pid)))).await
+            (size.filter(|kb| *kb > 0).map(i64::unsigned_abs), self.connector.postmaster().map(|server| server.pid));
+        self.files.run_quick(move |_| Ok(Some(Pool::read(size, pid)))).await
     }
 
     /// Removes what a start would leave out, and returns why.
     async fn refusals(&self, parameters: &mut Parameters) -> BTreeSet<String> {
         let validator = Validator::for_trial();
-        let mut found = BTreeSet::from_iter(validator.remove_invalid(self.tools(), parameters).await.into_values());
+        let mut found = BTreeSet::from_iter(validator.remove_invalid(&self.tools, parameters).await.into_values());
         found.extend(validator.into_warnings());
         for (name, library) in self.missing_libraries(parameters).await {
             found.insert(format!("library \"{library}\" in {name} is not installed"));
@@ -129,20 +129,20 @@ impl Postgres {
         settings: &[(String, String)],
     ) -> Result<child::Output, PgError> {
         let file = file_in_memory(settings).map_err(PgError::file("writing", Path::new("memfd")))?;
-        let scratch = self.hba().scratch(String::new()).await?;
-        let mut command = child::command(&self.tools().path(Tool::Postgres));
+        let scratch = self.hba.scratch(String::new()).await?;
+        let mut command = child::command(&self.tools.path(Tool::Postgres));
         command.arg("-D").arg(&scratch.path).args(OPTIONS.split(' ')).stdin(file).env_remove("NOTIFY_SOCKET");
         Ok(child::output(command, TIMEOUT).await?)
     }
 
     /// `None` until the server has reloaded with `config`, and the agent has checked the result.
     pub async fn applied(&self, config: &PostgresConfig) -> Option<Applied> {
-        if *self.config() != *config || !self.0.conf.with(|conf| conf.schedule.is_settled()) {
+        if *self.config.get() != *config || !self.conf.with(|conf| conf.schedule.is_settled()) {
             return None;
         }
-        let (restart, pending) = self.0.conf.with(|conf| (conf.pending_restart.clone(), conf.pending.all()));
-        let (valid, _) = self.valid_parameters(config, self.role()).await;
-        let pending_restart = restart.into_iter().chain(self.outdated_binary()).map(|(name, _)| name).collect();
+        let (restart, pending) = self.conf.with(|conf| (conf.pending_restart.clone(), conf.pending.all()));
+        let (valid, _) = self.valid_parameters(config, self.lifecycle.role()).await;
+        let pending_restart = restart.into_iter().chain(self.process.outdated_binary()).map(|(name, _)| name).collect();
         let (mut problems, mut warnings) = (Vec::new(), Vec::new());
         for (item, reason) in pending {
             let is_file = item == PGBACKREST_ITEM || AccessFile::ALL.iter().any(|file| file.name() == item);

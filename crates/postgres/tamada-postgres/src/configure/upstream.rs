@@ -14,7 +14,7 @@ use tamada_pg_client::Row;
 use tamada_pg_client::dsn::{DEFAULTS, Dsn};
 
 use super::pending::Step;
-use super::recovery::{self, Recovery};
+use super::recovery::Recovery;
 use crate::callbacks::Callback;
 use crate::connect::StatementTimeout;
 use crate::divergence::missing_wal;
@@ -75,7 +75,7 @@ impl Postgres {
     /// is kept.
     pub(crate) fn wanted_recovery(&self, upstream: &Upstream) -> Recovery {
         let (config, major) = (self.config(), self.major());
-        let mut wanted = self.0.source_name.with(|name| recovery::for_standby(&config, upstream, name, major));
+        let mut wanted = self.0.source_names.recovery_for(upstream, major);
         let is_valid = |name: &str, value: &str| match name {
             DELAY => units::integer(value, Some("ms")).is_some_and(|ms| (0..=i64::from(i32::MAX)).contains(&ms)),
             _ => !value.contains('\0'),
@@ -84,7 +84,7 @@ impl Postgres {
             wanted.parameters.entry("restore_command".into()).or_insert(command);
         }
         if let Some(command) = wanted.parameters.get_mut("restore_command") {
-            *command = self.without_foreign_histories(command);
+            *command = self.0.timelines.without_foreign_histories(command);
         }
         // The command does nothing without an upstream, but PostgreSQL 13 would need a restart to remove it.
         let is_needed = matches!(upstream, Upstream::Member(_)) || major < PgMajor::of(14);
@@ -106,7 +106,7 @@ impl Postgres {
             });
             conf.pending.report(Step::Recovery, problems);
         });
-        self.suspend_hung_commands(&mut wanted.parameters);
+        self.0.startup.suspend_hung_commands(&mut wanted.parameters);
         wanted
     }
 
@@ -119,7 +119,7 @@ impl Postgres {
 
     pub async fn recovery_match(&self, upstream: &Upstream) -> RecoveryMatch {
         if let Upstream::Remote(source) = upstream {
-            self.check_name_at(source);
+            self.0.source_names.check_name_at(source);
         }
         let wanted = self.wanted_recovery(upstream);
         let passwords = wanted.passwords.clone();
@@ -162,7 +162,7 @@ impl Postgres {
     /// A standby cannot be queried until it is consistent, and it may never get the WAL for that from its present
     /// upstream or archive. So the parameters that were written count as the active ones.
     async fn match_while_starting(&self, wanted: &Recovery) -> RecoveryMatch {
-        let written = self.recovery_to_write().await.unwrap_or_default();
+        let written = self.0.configurator.recovery_to_write().await.unwrap_or_default();
         let Some(mut active_settings) = as_active(written) else {
             return RecoveryMatch::Reload(ConfiguredUpstream::Another);
         };
@@ -206,7 +206,8 @@ impl Postgres {
     /// The heartbeat's session may not have received the last reload yet, so a difference from the written parameters
     /// is confirmed on a new connection.
     pub(crate) async fn query_active_settings(&self) -> Result<ActiveSettings, PgError> {
-        let (shown, major) = (self.settings_in(&self.heartbeat_rows(RECOVERY_SETTINGS).await?), self.major());
+        let (shown, major) =
+            (self.settings_in(&self.0.connector.heartbeat_rows(RECOVERY_SETTINGS).await?), self.major());
         if self.0.conf.with(|conf| compare(&conf.recovery, &shown, None, major)) == RecoveryMatch::Same {
             return Ok(shown);
         }
@@ -231,7 +232,7 @@ impl Postgres {
     /// Returns whether the server has no upstream and no WAL receiver, after waiting briefly for that.
     pub async fn await_no_upstream(&self) -> bool {
         let detached = async {
-            while self.heartbeat_row(HAS_UPSTREAM).await.ok()?.boolean(0) {
+            while self.0.connector.heartbeat_row(HAS_UPSTREAM).await.ok()?.boolean(0) {
                 tokio::time::sleep(DETACH_POLL_INTERVAL).await;
             }
             Some(())
@@ -243,27 +244,27 @@ impl Postgres {
     pub async fn change_upstream_by_reload(&self, upstream: &Upstream, role: Role) -> Result<(), PgError> {
         let changes = self.changes_role(role);
         self.reload_with_upstream(upstream, role).await?;
-        self.fire(if changes { Callback::OnRoleChange } else { Callback::OnReload }, role);
+        self.0.callbacks.fire(if changes { Callback::OnRoleChange } else { Callback::OnReload }, role);
         Ok(())
     }
 
     /// The same without a callback.
     pub(crate) async fn reload_with_upstream(&self, upstream: &Upstream, role: Role) -> Result<(), PgError> {
-        let config_lock = self.lock_config().await?;
+        let config_lock = self.0.configurator.lock_config().await?;
         let before = self.0.conf.with(|conf| conf.recovery.clone());
         self.write_recovery(upstream).await?;
-        if let Err(error) = self.write_files(&config_lock, &self.config(), role).await {
+        if let Err(error) = self.0.configurator.write_files(&config_lock, &self.config(), role).await {
             // Only the HA cycle may retry this: by then that upstream may be the wrong one.
             self.0.conf.with(|conf| conf.recovery = before);
             return Err(error);
         }
-        self.signal_reload().await?;
+        self.0.configurator.signal_reload().await?;
         self.0.server.with(|server| {
             // The receiver still shows the old upstream; the next probe shows the new one.
             server.receiver = None;
             server.slot_copies.proofs.discard_proofs();
         });
-        self.forget_standstill();
+        self.0.histories.forget_standstill();
         // The agent's files are in place from now on, whether or not a callback is configured.
         self.0.lifecycle.with(|lifecycle| (lifecycle.role, lifecycle.callback_called) = (role, true));
         Ok(())

@@ -16,10 +16,10 @@ use super::compare::{Setting, automatic_wal_buffers};
 use super::converge::{RETRY, SLOW_RETRY};
 use super::parameters::Parameters;
 use super::pending::Step;
-use super::{controlled, files, recovery};
+use super::{Configurator, controlled, files, recovery};
+use crate::PgError;
 use crate::connect::StatementTimeout;
 use crate::process::pid_file::{self, Status};
-use crate::{PgError, Postgres};
 
 const QUERY: &str = "\
 SELECT lower(name), setting, unit, vartype, context, source, boot_val, min_val, max_val FROM pg_settings;
@@ -44,16 +44,20 @@ struct ServerView {
     access: Vec<(AccessFile, String, Option<String>)>,
 }
 
-impl Postgres {
+impl Configurator {
     /// Updates `pending_restart`. Without an answer the previous findings stay, and the check is retried.
     pub(super) async fn verify(&self) {
-        let version =
-            || (self.postmaster().map(|postmaster| postmaster.pid), self.0.conf.with(|conf| conf.reload.generation));
+        let version = || {
+            (
+                self.connector.postmaster().map(|postmaster| postmaster.pid),
+                self.conf.with(|conf| conf.reload.generation),
+            )
+        };
         let before = version();
-        if before.0.is_none() || self.state().is_starting() || self.state() == State::Stopping {
+        if before.0.is_none() || self.lifecycle.state().is_starting() || self.lifecycle.state() == State::Stopping {
             return self.converge_within(RETRY);
         }
-        let config = self.config();
+        let config = self.config.get();
         let result = self.query_server_view(&config).await;
         let was_interrupted = result.is_err() && self.is_shutting_down().await;
         match result {
@@ -68,7 +72,7 @@ impl Postgres {
             Err(error) => {
                 let reason =
                     format!("cannot check which configuration is in effect, will retry: {}", error.with_causes());
-                self.0.conf.with(|conf| {
+                self.conf.with(|conf| {
                     conf.pending.report(Step::Verify, [(Unverified::ITEM.to_owned(), reason)].into());
                     conf.schedule.has_findings = true;
                 });
@@ -79,13 +83,13 @@ impl Postgres {
 
     /// The postmaster marks its pid file before it ends the sessions. A restart or a fence does not set `State::Stopping`.
     async fn is_shutting_down(&self) -> bool {
-        let file = self.files_quick(|config| Ok(pid_file::read(&config.data_dir))).await;
+        let file = self.files.run_quick(|config| Ok(pid_file::read(&config.data_dir))).await;
         file.is_ok_and(|file| file.is_none_or(|file| file.status == Status::Stopping))
     }
 
     /// Uses a connection of its own: the monitoring connection may be the last one that `pg_hba.conf` has let in.
     async fn query_server_view(&self, config: &PostgresConfig) -> Result<ServerView, PgError> {
-        let mut client = self.0.connector.connect_locally("heartbeat", StatementTimeout::Short).await?;
+        let mut client = self.connector.connect_locally("heartbeat", StatementTimeout::Short).await?;
         let mut results = client.query(QUERY).await?.into_iter();
         let mut next = || results.next().unwrap_or_default();
         let mut view = ServerView {
@@ -94,14 +98,14 @@ impl Postgres {
             serves_tls: !next().is_empty(),
             access: Vec::new(),
         };
-        for file in AccessFile::ALL.into_iter().filter(|file| file.entries(config, self.role()).is_some()) {
+        for file in AccessFile::ALL.into_iter().filter(|file| file.entries(config, self.lifecycle.role()).is_some()) {
             let path = file.path(config);
             if !view.settings.get(file.parameter()).is_some_and(|setting| setting.has_value(&path.to_string_lossy())) {
                 continue;
             }
             let error = access_error(&mut client, file).await?;
             let text =
-                self.files_quick(move |_| std::fs::read_to_string(&path).map_err(PgError::file("reading", &path)));
+                self.files.run_quick(move |_| std::fs::read_to_string(&path).map_err(PgError::file("reading", &path)));
             view.access.push((file, text.await?, error));
         }
         Ok(view)
@@ -110,7 +114,7 @@ impl Postgres {
     fn report_findings(&self, config: &PostgresConfig, view: &ServerView) {
         let included = view.entries.iter().map(|entry| PathBuf::from(&entry.file));
         let watched: BTreeSet<_> = files::watched(config).into_iter().chain(included).collect();
-        let warnings = self.0.conf.with(|conf| {
+        let warnings = self.conf.with(|conf| {
             // After a syntax error the server lists only a part of the entries.
             if view.entries.iter().all(|entry| !entry.name.is_empty()) {
                 let pending = view.pending_restart(&conf.parameters);
@@ -125,20 +129,20 @@ impl Postgres {
             conf.schedule.has_findings = true;
             view.ignored_alter_system(&conf.parameters)
         });
-        self.validator().warn(warnings);
+        self.tools.validator().warn(warnings);
     }
 
     /// An access file that the server cannot parse is replaced at once: the server would not start with it.
     async fn record_last_good(&self, view: ServerView) {
         let (mut good, mut must_restore) = (Vec::new(), false);
         for (file, text, error) in view.access {
-            self.0.conf.with(|conf| match error {
+            self.conf.with(|conf| match error {
                 _ if conf.reload.written.get(file.name()) != Some(&text) => {}
                 Some(error) => must_restore |= conf.last_good.block_access(file, text, error),
                 None => good.push((file, text)),
             });
         }
-        let ssl = self.0.conf.with(|conf| conf.parameters.get("ssl").filter(|_| view.serves_tls).cloned());
+        let ssl = self.conf.with(|conf| conf.parameters.get("ssl").filter(|_| view.serves_tls).cloned());
         let update = self.update_last_good(|record| {
             record.access.extend(good);
             // TLS that a reload has turned on must not be turned off by a fallback to the last start.

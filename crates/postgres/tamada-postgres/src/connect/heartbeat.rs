@@ -10,8 +10,9 @@ use tamada_pg_client::{Client, Row};
 use tokio::sync::MutexGuard;
 use tokio::time::timeout;
 
+use super::Connector;
+use crate::PgError;
 use crate::connect::StatementTimeout;
-use crate::{PgError, Postgres};
 
 /// A query that takes longer may hang, so the next one opens a connection of its own.
 const TURN_TIMEOUT: Duration = Duration::from_millis(100);
@@ -38,10 +39,10 @@ impl Turn<'_> {
     }
 }
 
-impl Postgres {
+impl Connector {
     /// The kept connection if it belongs to this postmaster, or a new one.
     pub(crate) async fn heartbeat(&self, postmaster: i32) -> Result<Turn<'_>, PgError> {
-        let heartbeat = &self.0.heartbeat;
+        let heartbeat = &self.heartbeat;
         let _guard = timeout(TURN_TIMEOUT, heartbeat.turn.lock()).await.ok();
         let kept = locked(&heartbeat.kept).take();
         let client = match kept.filter(|(owner, _)| *owner == postmaster) {
@@ -49,7 +50,7 @@ impl Postgres {
             None => {
                 self.check_login_is_useful()?;
                 tracing::info!("establishing a new patroni heartbeat connection to postgres");
-                self.0.connector.connect_locally("heartbeat", StatementTimeout::Short).await?
+                self.connect_locally("heartbeat", StatementTimeout::Short).await?
             }
         };
         Ok(Turn { client, postmaster, heartbeat, _guard })
@@ -79,7 +80,7 @@ impl Postgres {
 
     /// Closes the kept connection before the server is stopped or started.
     pub(crate) fn close_connections(&self) {
-        if locked(&self.0.heartbeat.kept).take().is_some() {
+        if locked(&self.heartbeat.kept).take().is_some() {
             tracing::info!("closed patroni connections to postgres");
         }
     }

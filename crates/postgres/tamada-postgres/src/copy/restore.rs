@@ -92,10 +92,10 @@ impl RestoredCopy {
     }
 
     async fn run_restore(&self, command: Command, progress: &watch::Sender<CopyProgress>) -> Result<(), PgError> {
-        let watched = CancelToken::default().watched_by(&self.own, Wait::Copy);
-        let mut restore = std::pin::pin!(self.own.run_tool("restoring a copy", command, &watched, |_| {}));
+        let watched = CancelToken::default().watched_by(&self.own.0.waits, Wait::Copy);
+        let mut restore = std::pin::pin!(self.own.0.waits.run_tool("restoring a copy", command, &watched, |_| {}));
         loop {
-            let percent = self.own.progress().and_then(|progress| progress.percent).unwrap_or_default();
+            let percent = self.own.0.waits.progress().and_then(|progress| progress.percent).unwrap_or_default();
             progress.send_replace(CopyProgress::Restoring { percent });
             if let Ok(exit) = tokio::time::timeout(PROGRESS_INTERVAL, &mut restore).await {
                 return exit?.into_result();

@@ -120,7 +120,7 @@ impl Server {
         tokio::select! {
             result = work => result,
             error = self.exited() => Err(error),
-            waited = own.program_stalls(pid, Wait::Copy) => Err(PgError::Stalled(waited)),
+            waited = own.0.waits.program_stalls(pid, Wait::Copy) => Err(PgError::Stalled(waited)),
         }
     }
 

@@ -27,7 +27,7 @@ impl RestoredCopy {
     /// Checks that a backup of this size fits, and changes nothing.
     pub async fn check_space(&self, size: u64) -> Result<(), PgError> {
         let (directory, data_dir) = (self.directory.clone(), self.member.data_dir());
-        self.own.0.disk.run(DISK_TIMEOUT, move || check(&directory, &data_dir, size)).await?
+        self.own.0.files.disk.run(DISK_TIMEOUT, move || check(&directory, &data_dir, size)).await?
     }
 
     pub(super) fn space_guard(&self, cancel: &CancelToken) -> SpaceGuard {
@@ -53,7 +53,8 @@ impl SpaceGuard {
         loop {
             tokio::time::sleep(self.interval).await;
             let directory = self.directory.clone();
-            if let Ok(Ok(space)) = self.postgres.0.disk.polls.run(DISK_TIMEOUT, move || DiskSpace::of(&directory)).await
+            if let Ok(Ok(space)) =
+                self.postgres.0.files.disk.polls.run(DISK_TIMEOUT, move || DiskSpace::of(&directory)).await
                 && space.free_bytes < space.reserve()
             {
                 let (reserve, directory) = (pretty(space.reserve()), self.directory.display());

@@ -55,7 +55,7 @@ impl Postgres {
         cancel: &CancelToken,
         progress: &watch::Sender<CopyProgress>,
     ) -> Result<Verified, PgError> {
-        let _turn = self.0.verifying.lock().await;
+        let _turn = self.0.jobs.verifying.lock().await;
         let mut copy = self.copy_to_verify(repository);
         copy.remove().await?;
         let verified = copy.space_guard(cancel).run(Box::pin(copy.verify(cluster, progress))).await;
@@ -65,7 +65,7 @@ impl Postgres {
 
     /// Removes the copy of a verification during which the agent has died.
     pub async fn clean_up_verification(&self) -> Result<(), PgError> {
-        let Ok(_turn) = self.0.verifying.try_lock() else { return Ok(()) };
+        let Ok(_turn) = self.0.jobs.verifying.try_lock() else { return Ok(()) };
         self.copy_to_verify(self.pgbackrest()).remove().await
     }
 
@@ -130,7 +130,7 @@ impl RestoredCopy {
         command.args(self.client_options()).args(["--no-password", "--all", "--on-error-stop"]);
         // The server does the work, so its progress is watched instead of the program's.
         let unwatched = CancelToken::default();
-        let check = self.own.run_tool("checking the copy", command, &unwatched, |_| {});
+        let check = self.own.0.waits.run_tool("checking the copy", command, &unwatched, |_| {});
         let exit = self.server.as_mut().ok_or(PgError::Cancelled)?.during(&self.own, check).await?;
         if exit.is_success() {
             return Ok(databases.len());

@@ -11,13 +11,12 @@ use tamada_model::{
 use tamada_os::clock::{Deadline, mono};
 use tamada_pg_client::{ClientError, ConnInfo};
 
+use super::Histories;
 use crate::connect::StatementTimeout;
-use crate::inspect::history;
-use crate::inspect::replication_commands;
 use crate::inspect::startup_process::{self, Activity};
 use crate::inspect::wal_sample::{self, SegmentPosition};
-use crate::local_wal;
-use crate::{PgError, Postgres};
+use crate::inspect::{history, replication_commands};
+use crate::{PgError, local_wal};
 
 /// The time without progress before the first check: twice the default `wal_retrieve_retry_interval`.
 const FIRST_CHECK: Duration = Duration::from_secs(10);
@@ -76,11 +75,11 @@ struct Recovering {
     has_archive: bool,
 }
 
-impl Postgres {
+impl Histories {
     /// The last finding. Checks run in the background, so that a silent upstream delays no probe.
     pub(crate) fn standstill(&self, answers: &Probe) -> Option<Standstill> {
         match answers {
-            Probe::Rejecting if !self.role().is_primary() => self.check_start(),
+            Probe::Rejecting if !self.lifecycle.role().is_primary() => self.check_start(),
             Probe::Live(live) if live.is_primary() => return None,
             Probe::Rejecting | Probe::Live(_) | Probe::Skipped | Probe::Failed { .. } => {}
         }
@@ -97,7 +96,7 @@ impl Postgres {
     }
 
     pub(crate) fn forget_standstill(&self) {
-        self.0.data.with(|data| data.standstill = StandstillWatch::default());
+        self.data.with(|data| data.standstill = StandstillWatch::default());
     }
 
     /// Call this after each start of a standby.
@@ -107,12 +106,12 @@ impl Postgres {
             _ => None,
         });
         let error = quote.filter(|quote| UNRECOVERABLE.iter().any(|text| quote.contains(text)));
-        self.0.data.with(|data| data.standstill.start_error = error);
+        self.data.with(|data| data.standstill.start_error = error);
     }
 
     fn finding(&self) -> Option<Standstill> {
-        let pid = self.postmaster().map(|postmaster| postmaster.pid);
-        self.0.data.with(|data| match pid {
+        let pid = self.connector.postmaster().map(|postmaster| postmaster.pid);
+        self.data.with(|data| match pid {
             Some(pid) => data.standstill.wait.as_ref().filter(|wait| wait.postmaster == pid)?.finding.clone(),
             None => data.standstill.start_error.clone().map(|error| Standstill::Stuck(Stuck::CannotRecover { error })),
         })
@@ -122,14 +121,14 @@ impl Postgres {
     pub(crate) fn check_catch_up(&self, standby: &Standby, now: Mono) -> Option<Stuck> {
         // A receiver shows `streaming` also for the moment before its request is refused.
         let receives = standby.receiver.as_ref().is_some_and(|receiver| receiver.timeline.is_some());
-        self.0.data.with(|data| data.standstill.wait.take_if(|wait| receives && !wait.is_stuck()));
+        self.data.with(|data| data.standstill.wait.take_if(|wait| receives && !wait.is_stuck()));
         let streams = standby.receiver.as_ref().is_some_and(|receiver| receiver.status == "streaming");
         let next = standby.received.max(standby.replayed).zip(standby.timeline).filter(|_| !streams || self.is_stuck());
         if let Some((since, (position, timeline))) = self.due_check(standby.replayed, now).zip(next) {
-            let postgres = self.clone();
+            let histories = self.clone();
             tokio::spawn(async move {
-                match postgres.query_startup_process(position, timeline).await {
-                    Ok(recovering) => postgres.check(recovering, since).await,
+                match histories.query_startup_process(position, timeline).await {
+                    Ok(recovering) => histories.check(recovering, since).await,
                     Err(error) => tracing::debug!("cannot check the recovery: {}", error.with_causes()),
                 }
             });
@@ -142,16 +141,16 @@ impl Postgres {
 
     /// Watches a standby that is not consistent yet. Only the segment that it has reached can be seen.
     fn check_start(&self) {
-        let postgres = self.clone();
+        let histories = self.clone();
         tokio::spawn(async move {
-            let pid = postgres.postmaster()?.pid;
+            let pid = histories.connector.postmaster()?.pid;
             let startup =
-                postgres.0.disk.cycle_work.run(CHECK_INTERVAL, move || startup_process::of(pid)).await.ok()??;
-            let position = wal_sample::start_of(&startup.segment, postgres.segment_size()?)?;
-            let since = postgres.due_check(Some(position), mono())?;
+                histories.files.disk.cycle_work.run(CHECK_INTERVAL, move || startup_process::of(pid)).await.ok()??;
+            let position = wal_sample::start_of(&startup.segment, histories.wal.segment_size()?)?;
+            let since = histories.due_check(Some(position), mono())?;
             // It shows whether the recovery has become consistent since the start.
-            postgres.refresh_control(Deadline::after(CHECK_INTERVAL)).await;
-            let mut written = postgres.recovery_to_write().await.ok()?;
+            histories.wal.refresh_control(Deadline::after(CHECK_INTERVAL)).await;
+            let mut written = histories.configurator.recovery_to_write().await.ok()?;
             let recovering = Recovering {
                 position,
                 timeline: None,
@@ -161,19 +160,15 @@ impl Postgres {
                 primary_conninfo: written.remove("primary_conninfo").unwrap_or_default(),
                 has_archive: written.get("restore_command").is_some_and(|command| !command.is_empty()),
             };
-            postgres.check(recovering, since).await;
+            histories.check(recovering, since).await;
             Some(())
         });
     }
 
-    pub(crate) fn segment_size(&self) -> Option<u64> {
-        self.0.data.with(|data| data.segment_size())
-    }
-
     /// Notes the position. If a check is due, returns since when the recovery has been there.
     fn due_check(&self, position: Option<Lsn>, now: Mono) -> Option<Mono> {
-        let postmaster = self.postmaster()?.pid;
-        self.0.data.with(|data| {
+        let postmaster = self.connector.postmaster()?.pid;
+        self.data.with(|data| {
             let wait = &mut data.standstill.wait;
             wait.take_if(|wait| (wait.postmaster, wait.position) != (postmaster, position));
             let wait = wait.get_or_insert(Wait {
@@ -193,14 +188,9 @@ impl Postgres {
     async fn query_startup_process(&self, position: Lsn, timeline: Timeline) -> Result<Recovering, PgError> {
         let sql = "SELECT current_setting('primary_conninfo'), current_setting('restore_command'), wait_event, pid \
                    FROM pg_stat_activity WHERE backend_type = 'startup'";
-        let row = self
-            .0
-            .connector
-            .connect_locally("replication check", StatementTimeout::Short)
-            .await?
-            .query_row(sql)
-            .await?;
-        let place = self.segment_size().and_then(|size| SegmentPosition::at(position, size));
+        let row =
+            self.connector.connect_locally("replication check", StatementTimeout::Short).await?.query_row(sql).await?;
+        let place = self.wal.segment_size().and_then(|size| SegmentPosition::at(position, size));
         Ok(Recovering {
             position,
             timeline: Some(timeline),
@@ -239,14 +229,14 @@ impl Postgres {
                     if self.record_missing_wal(&recovering.primary_conninfo, recovering.position).await {
                         return;
                     }
-                    let has_archive = recovering.has_archive || self.has_configured_archive();
-                    self.retry_archive_for(&recovering.segment);
+                    let has_archive = recovering.has_archive || self.startup.has_configured_archive();
+                    self.startup.retry_archive_for(&recovering.segment);
                     let stuck = Stuck::WalRemoved { error: message, has_archive };
                     (Some(Standstill::Stuck(stuck)), true)
                 }
                 Err(PgError::Refused { message, .. }) if message.contains(NOT_IN_HISTORY) => {
                     // The core rewinds the data if it can, and reports a rewind that fails.
-                    match self.can_rewind(Deadline::after(CHECK_INTERVAL)).await {
+                    match self.wal.can_rewind(Deadline::after(CHECK_INTERVAL)).await {
                         true => (Some(waiting(WalSource::Fails(message))), true),
                         false => (Some(Standstill::Stuck(Stuck::Diverged { error: message })), true),
                     }
@@ -254,7 +244,7 @@ impl Postgres {
                 Err(error) => (Some(waiting(WalSource::Fails(error.with_causes()))), false),
             },
         };
-        self.0.data.with(|data| {
+        self.data.with(|data| {
             let wait = data.standstill.wait.as_mut().filter(|wait| wait.since == since);
             if let Some(wait) = wait.filter(|wait| is_conclusive || !wait.is_stuck()) {
                 wait.finding = finding;
@@ -265,7 +255,7 @@ impl Postgres {
     /// Returns `false` if no request was sent, because the upstream is not a single server.
     async fn request_next_wal(&self, recovering: &Recovering) -> Result<bool, PgError> {
         let Some((host, port)) = upstream_address(&recovering.primary_conninfo) else { return Ok(false) };
-        let (mut client, position) = (self.0.connector.connect_replication_to(&host, port).await?, recovering.position);
+        let (mut client, position) = (self.connector.connect_replication_to(&host, port).await?, recovering.position);
         let newest = replication_commands::identify(&mut client).await?.timeline;
         let upstream = match newest <= recovering.timeline.unwrap_or(Timeline::FIRST) {
             true => Lineage::new([], newest),

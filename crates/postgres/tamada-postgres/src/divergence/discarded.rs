@@ -6,11 +6,10 @@
 use tamada_model::{Discarded, Lineage, WalPoint};
 use tamada_os::clock::Deadline;
 
-use crate::Postgres;
-use crate::job::rewind::CONTROL_TIMEOUT;
-use crate::local_wal::waldump;
+use super::Histories;
+use crate::local_wal::{CONTROL_TIMEOUT, waldump};
 
-impl Postgres {
+impl Histories {
     /// Call this before the data is rewound or replaced. `history` is that of the source server. `None` if nothing is
     /// discarded, or the amount is unknown.
     pub(crate) async fn measure_discarded_wal(&self, history: &Lineage) -> Option<Discarded> {
@@ -21,12 +20,12 @@ impl Postgres {
         let (ours, theirs) = own.common_spans(history).last().filter(|(_, theirs)| theirs.child.is_some())?;
         let from = Some(ours.end.min(theirs.end)).filter(|from| *from < to)?;
         let is_on_one_timeline = own.span(timeline)?.start() <= from || ours.timeline == timeline;
-        let transactions = if is_on_one_timeline { waldump::commits(self, timeline, from).await } else { None };
+        let transactions = if is_on_one_timeline { waldump::commits(&self.wal, timeline, from).await } else { None };
         Some(Discarded { timeline: ours.timeline, from, to, transactions })
     }
 
     pub(crate) fn report_discarded_wal(&self, discarded: Option<Discarded>) {
-        self.0.data.with(|data| data.discarded = discarded);
+        self.data.with(|data| data.discarded = discarded);
         match discarded {
             Some(Discarded { transactions: Some(0), timeline, .. }) => {
                 tracing::info!("the discarded WAL of timeline {timeline} contains no commits");

@@ -10,23 +10,25 @@ use std::path::Path;
 
 use tamada_model::{SegmentSize, Timeline};
 
+use super::Histories;
+use crate::PgError;
 use crate::inspect::history;
 use crate::wal::if_found;
-use crate::{PgError, Postgres};
 
-impl Postgres {
+impl Histories {
     /// The server must be stopped.
     pub(crate) async fn remove_partial_fork_segments(&self) -> Result<(), PgError> {
-        let replayed = self.0.data.with(|data| data.timeline());
-        let Some((replayed, size)) = replayed.zip(self.segment_size().and_then(SegmentSize::new)) else {
+        let replayed = self.data.with(|data| data.timeline());
+        let Some((replayed, size)) = replayed.zip(self.wal.segment_size().and_then(SegmentSize::new)) else {
             return Ok(());
         };
-        self.files(move |config| {
-            let mut later = replayed.successors(history::newest(&config.data_dir, replayed)).rev();
-            let removed = later.try_for_each(|timeline| remove_if_partial(&config.data_dir, timeline, size));
-            removed.map_err(PgError::file("comparing WAL segments in", &config.data_dir))
-        })
-        .await
+        self.files
+            .run(move |config| {
+                let mut later = replayed.successors(history::newest(&config.data_dir, replayed)).rev();
+                let removed = later.try_for_each(|timeline| remove_if_partial(&config.data_dir, timeline, size));
+                removed.map_err(PgError::file("comparing WAL segments in", &config.data_dir))
+            })
+            .await
     }
 }
 

@@ -14,9 +14,10 @@ use tamada_model::{Lsn, PostgresConfig, Probe, Role, SegmentSize, Timeline};
 use tamada_os::file::Replacement;
 use tamada_process::{child, table};
 
+use super::Histories;
 use crate::divergence::repository::Continuity;
 use crate::inspect::history;
-use crate::{PgError, Postgres, pgbackrest};
+use crate::{PgError, pgbackrest};
 
 /// Relative to the data directory. Backups and clones leave out the contents of `pg_wal`. The file lists the
 /// [`superseded_segments`].
@@ -70,28 +71,28 @@ pub(crate) fn is_implied(restore_command: &str) -> bool {
     restore_command.contains(FLAG)
 }
 
-impl Postgres {
+impl Histories {
     /// Records that this upstream has removed the next WAL. Returns whether the repository has yet to answer.
     pub(crate) async fn record_missing_wal(&self, primary_conninfo: &str, position: Lsn) -> bool {
-        let refused = self.postmaster().map(|postmaster| (postmaster.pid, primary_conninfo.to_owned()));
-        self.0.data.with(|data| (data.missing_wal.refused, data.missing_wal.position) = (refused, position));
+        let refused = self.connector.postmaster().map(|postmaster| (postmaster.pid, primary_conninfo.to_owned()));
+        self.data.with(|data| (data.missing_wal.refused, data.missing_wal.position) = (refused, position));
         self.start_comparison();
-        self.0.data.with(|data| data.local_wal.continuity == Continuity::BeingCompared)
+        self.data.with(|data| data.local_wal.continuity == Continuity::BeingCompared)
             || self.update_flag().await == Some(true)
     }
 
     /// The position from which the standby needs the repository, if it does.
     pub(crate) fn refused_position(&self) -> Option<Lsn> {
-        self.0.data.with(|data| data.missing_wal.refused.as_ref().map(|_| data.missing_wal.position))
+        self.data.with(|data| data.missing_wal.refused.as_ref().map(|_| data.missing_wal.position))
     }
 
     pub(crate) fn has_implied_command(&self) -> bool {
-        self.0.conf.with(|conf| conf.recovery.get("restore_command").is_some_and(|command| is_implied(command)))
+        self.conf.with(|conf| conf.recovery.get("restore_command").is_some_and(|command| is_implied(command)))
     }
 
     /// Also ends a read of the repository that is under way.
     pub(crate) async fn leave_repository(&self) {
-        self.0.data.with(|data| data.missing_wal.refused = None);
+        self.data.with(|data| data.missing_wal.refused = None);
         self.update_flag().await;
     }
 
@@ -100,30 +101,28 @@ impl Postgres {
         let receiver = probe.live().and_then(|live| live.standby()?.receiver.as_ref());
         // A receiver has a timeline only after the first message from the upstream.
         if receiver.is_some_and(|receiver| receiver.timeline.is_some()) && !self.is_stuck() {
-            self.0.has_unproven_clone.set(false);
-            self.0
-                .data
-                .with(|data| (data.missing_wal.refused, data.local_wal.continuity) = (None, Continuity::Trusted));
+            self.has_unproven_clone.set(false);
+            self.data.with(|data| (data.missing_wal.refused, data.local_wal.continuity) = (None, Continuity::Trusted));
         }
-        if self.role().is_primary() {
-            self.0.data.with(|data| data.local_wal.continuity = Continuity::Unchecked);
+        if self.lifecycle.role().is_primary() {
+            self.data.with(|data| data.local_wal.continuity = Continuity::Unchecked);
         }
         if self.refused_position().is_some() {
             self.start_comparison();
         }
         if self.flag_change().is_some() {
-            let postgres = self.clone();
-            tokio::spawn(async move { postgres.update_flag().await });
+            let histories = self.clone();
+            tokio::spawn(async move { histories.update_flag().await });
         }
     }
 
     /// The wanted state of the flag, if it differs from the known one.
     fn flag_change(&self) -> Option<(i32, bool)> {
-        let pid = self.postmaster()?.pid;
+        let pid = self.connector.postmaster()?.pid;
         let has_command = self.has_implied_command();
-        let upstream = self.0.conf.with(|conf| conf.recovery.get("primary_conninfo").cloned());
-        let follower = upstream.filter(|_| self.role() == Role::Replica).map(|upstream| (pid, upstream));
-        self.0.data.with(|data| {
+        let upstream = self.conf.with(|conf| conf.recovery.get("primary_conninfo").cloned());
+        let follower = upstream.filter(|_| self.lifecycle.role() == Role::Replica).map(|upstream| (pid, upstream));
+        self.data.with(|data| {
             let (missing, is_trusted) = (&mut data.missing_wal, data.local_wal.continuity == Continuity::Trusted);
             missing.refused.take_if(|refused| Some(&*refused) != follower.as_ref());
             let was_set = missing.flag.is_some_and(|(_, is_set)| is_set);
@@ -134,13 +133,13 @@ impl Postgres {
 
     /// Returns the new state, if it has changed. The next probe repeats a change that fails.
     pub(crate) async fn update_flag(&self) -> Option<bool> {
-        let turn = tokio::time::timeout(TURN_TIMEOUT, self.0.changing_wal_flag.clone().lock_owned()).await.ok()?;
+        let turn = tokio::time::timeout(TURN_TIMEOUT, self.changing_wal_flag.clone().lock_owned()).await.ok()?;
         let (postmaster, is_set) = self.flag_change()?;
-        let postgres = self.clone();
-        let replayed = self.0.data.with(|data| data.timeline());
-        let wal = replayed.zip(self.segment_size().and_then(SegmentSize::new));
+        let histories = self.clone();
+        let replayed = self.data.with(|data| data.timeline());
+        let wal = replayed.zip(self.wal.segment_size().and_then(SegmentSize::new));
         // The thread records the result itself, because it may outlast the timeout.
-        let changed = self.files_quick(move |config| {
+        let changed = self.files.run_quick(move |config| {
             let (_turn, path) = (turn, config.data_dir.join(FLAG));
             let set = || {
                 let superseded = wal.and_then(|(replayed, size)| superseded_segments(&config.data_dir, replayed, size));
@@ -151,7 +150,7 @@ impl Postgres {
                 Err(error) if is_set || error.kind() != io::ErrorKind::NotFound => {
                     return Err(PgError::file("updating", &path)(error));
                 }
-                Ok(()) | Err(_) => postgres.0.data.with(|data| data.missing_wal.flag = Some((postmaster, is_set))),
+                Ok(()) | Err(_) => histories.data.with(|data| data.missing_wal.flag = Some((postmaster, is_set))),
             }
             Ok(())
         });
@@ -159,7 +158,7 @@ impl Postgres {
         changed.await.inspect_err(warn).ok()?;
         if is_set {
             tracing::info!("the upstream has removed the next WAL: reading it from the backup repository");
-            self.wake_startup().await;
+            self.process.wake_startup().await;
         }
         Some(is_set)
     }

@@ -9,12 +9,12 @@ use tamada_model::{CommonTimeline, ControlState, Lineage, Lsn, PostgresConfig, S
 use tamada_os::clock::Deadline;
 use tamada_process::child;
 
-use super::{impossible, wal_bytes};
+use super::{Histories, impossible, wal_bytes};
 use crate::divergence::missing_wal::repository_command;
 use crate::inspect::data_dir::has_backup_label;
 use crate::inspect::wal_sample::{self, SegmentPosition};
 use crate::markers::Marker;
-use crate::{PgError, Postgres, wal};
+use crate::{PgError, wal};
 
 /// Relative to the data directory.
 const FETCHED: &str = "pg_wal/tamada.compared";
@@ -45,11 +45,11 @@ pub(crate) enum Continuity {
     Differs(Timeline),
 }
 
-impl Postgres {
+impl Histories {
     /// Call this before stopped data is started as a standby.
     pub(crate) async fn note_own_wal(&self) -> Result<(), PgError> {
-        let is_copy = self.files(|config| Ok(has_backup_label(&config.data_dir))).await?;
-        self.0.data.with(|data| {
+        let is_copy = self.files.run(|config| Ok(has_backup_label(&config.data_dir))).await?;
+        self.data.with(|data| {
             let state = data.control.as_ref().map(|control| control.state);
             let was_primary = state.is_some_and(|state| state == ControlState::ShutDown || state.is_dirty_primary());
             data.local_wal.is_own = !is_copy && (was_primary || data.local_wal.is_own);
@@ -58,12 +58,12 @@ impl Postgres {
     }
 
     pub(super) fn ends_with_own_wal(&self) -> bool {
-        self.0.data.with(|data| data.local_wal.is_own && data.local_wal.continuity != Continuity::Trusted)
+        self.data.with(|data| data.local_wal.is_own && data.local_wal.continuity != Continuity::Trusted)
     }
 
     /// The timeline on which the local WAL was found to differ from the repository's.
     pub(super) fn differs_from_repository(&self) -> Option<Timeline> {
-        match self.0.data.with(|data| data.local_wal.continuity) {
+        match self.data.with(|data| data.local_wal.continuity) {
             Continuity::Differs(timeline) => Some(timeline),
             Continuity::Unchecked | Continuity::BeingCompared | Continuity::Unanswered | Continuity::Trusted => None,
         }
@@ -71,12 +71,12 @@ impl Postgres {
 
     /// For a standby that needs the repository's WAL.
     pub(crate) fn start_comparison(&self) {
-        if let Some(command) = repository_command(&self.config()).filter(|_| self.has_implied_command())
+        if let Some(command) = repository_command(&self.config.get()).filter(|_| self.has_implied_command())
             && self.change_continuity(Continuity::Unchecked, Continuity::BeingCompared)
         {
-            let postgres = self.clone();
+            let histories = self.clone();
             // Ends with the comparison, or when the repository is no longer needed.
-            tokio::spawn(async move { postgres.compare_until_answered(&command).await });
+            tokio::spawn(async move { histories.compare_until_answered(&command).await });
         }
     }
 
@@ -104,7 +104,7 @@ impl Postgres {
 
     /// Returns whether the state was `from`.
     fn change_continuity(&self, from: Continuity, to: Continuity) -> bool {
-        self.0.data.with(|data| {
+        self.data.with(|data| {
             let matches = data.local_wal.continuity == from;
             if matches {
                 data.local_wal.continuity = to;
@@ -128,10 +128,10 @@ impl Postgres {
     /// pg_rewind keeps what precedes the fork, where a snapshot of a primary that has run again has WAL of its own. The
     /// next divergence check reports a difference.
     pub(crate) async fn differs_before_fork(&self, source: &Upstream) -> Result<bool, PgError> {
-        let Some(command) = repository_command(&self.config()) else { return Ok(false) };
-        let (markers, deadline) = (self.0.markers.clone(), Deadline::after(TIMEOUT));
+        let Some(command) = repository_command(&self.config.get()) else { return Ok(false) };
+        let (markers, deadline) = (self.markers.clone(), Deadline::after(TIMEOUT));
         // Partly rewound data was checked before the first attempt.
-        if self.files(move |_| Ok(markers.find(Marker::Rewind).is_some())).await? {
+        if self.files.run(move |_| Ok(markers.find(Marker::Rewind).is_some())).await? {
             return Ok(false);
         }
         let (local, _, Some(history)) = self.local_timelines(deadline).await? else { return Ok(false) };
@@ -149,7 +149,7 @@ impl Postgres {
         match self.compare_with_archived(&command, theirs, files, end).await {
             Ok(CommonTimeline::Same | CommonTimeline::Unknown) => Ok(false),
             Ok(CommonTimeline::Other(timeline)) => {
-                self.0.data.with(|data| data.local_wal.continuity = Continuity::Differs(timeline));
+                self.data.with(|data| data.local_wal.continuity = Continuity::Differs(timeline));
                 Ok(true)
             }
             // No replay gets past the fork without that segment.
@@ -173,26 +173,27 @@ impl Postgres {
         let size = self.known_segment_size()?;
         let Some(place) = SegmentPosition::before(end, size.bytes()) else { return Ok(CommonTimeline::Unknown) };
         let read = move |config: &PostgresConfig| Ok(wal_sample::read_any(&config.data_dir, files, place));
-        let (Some(ours), Some(timeline)) = (self.files(read).await?, files[0]) else {
+        let (Some(ours), Some(timeline)) = (self.files.run(read).await?, files[0]) else {
             return Ok(CommonTimeline::Unknown);
         };
         let segment = history.segment_name(size, Lsn::new(end.bytes() - 1));
-        let fetch = child::shell_in(&self.data_dir(), &wal::expand(command, FETCHED, &segment));
+        let fetch = child::shell_in(&self.files.data_dir(), &wal::expand(command, FETCHED, &segment));
         let output = child::output(fetch, TIMEOUT).await?;
         if !output.ok() {
             let detail = format!("{segment}: {}", format!("{} {}", output.stdout, output.stderr).trim());
             return Err(PgError::Exited { tool: "archive-get".into(), code: output.code.to_string(), detail });
         }
-        self.files(move |config| {
-            let path = config.data_dir.join(FETCHED);
-            let is_same = ours.is_in(&path).map_err(PgError::file("reading", &path));
-            fs::remove_file(&path).map_err(PgError::file("removing", &path))?;
-            Ok(if is_same? { CommonTimeline::Same } else { CommonTimeline::Other(timeline) })
-        })
-        .await
+        self.files
+            .run(move |config| {
+                let path = config.data_dir.join(FETCHED);
+                let is_same = ours.is_in(&path).map_err(PgError::file("reading", &path));
+                fs::remove_file(&path).map_err(PgError::file("removing", &path))?;
+                Ok(if is_same? { CommonTimeline::Same } else { CommonTimeline::Other(timeline) })
+            })
+            .await
     }
 
     fn known_segment_size(&self) -> Result<SegmentSize, PgError> {
-        self.segment_size().and_then(SegmentSize::new).ok_or_else(|| impossible("pg_control could not be read"))
+        self.wal.segment_size().and_then(SegmentSize::new).ok_or_else(|| impossible("pg_control could not be read"))
     }
 }

@@ -16,17 +16,17 @@ use std::time::Duration;
 use tamada_model::{Control, Lineage, Lsn, Timeline, WalBytes, WalPoint};
 use tamada_os::clock::Deadline;
 
+use super::Histories;
 use crate::inspect::history;
-use crate::{PgError, Postgres, wal};
-
-use crate::job::rewind::CONTROL_TIMEOUT;
+use crate::local_wal::CONTROL_TIMEOUT;
+use crate::{PgError, wal};
 
 const ASIDE: &str = ".history.aside";
 
 /// How long a promotion waits to learn the local position.
 const POSITION_TIMEOUT: Duration = Duration::from_secs(1);
 
-impl Postgres {
+impl Histories {
     /// For a running standby, which then fetches the leader's history file within seconds.
     pub async fn put_histories_aside(&self) -> Result<(), PgError> {
         self.put_aside_from(self.end_of_data(Deadline::after(CONTROL_TIMEOUT)).await).await
@@ -34,8 +34,8 @@ impl Postgres {
 
     /// Does nothing during a custom bootstrap, where the operator chooses the recovery target.
     pub(crate) async fn put_histories_aside_for_start(&self) -> Result<(), PgError> {
-        let end = self.0.data.with(|data| data.control.as_ref().and_then(end_for_start));
-        let Some(end) = end.filter(|_| self.custom_start().is_none()) else { return Ok(()) };
+        let end = self.data.with(|data| data.control.as_ref().and_then(end_for_start));
+        let Some(end) = end.filter(|_| self.lifecycle.custom_start().is_none()) else { return Ok(()) };
         let beyond = self.beyond_last_fork(end).await.unwrap_or_else(|error| {
             tracing::warn!("cannot find the end of the local WAL: {}", error.with_causes());
             None
@@ -49,19 +49,21 @@ impl Postgres {
     /// that forked at 500, and crashes with 300 in `pg_control`. PostgreSQL targets that timeline, finds none of its
     /// WAL, replays its own instead, and then streams from that timeline without an error.
     async fn beyond_last_fork(&self, end: WalPoint) -> Result<Option<WalPoint>, PgError> {
-        let newest = self.files(move |config| Ok(history::newest(&config.data_dir, end.timeline))).await?;
-        let later = self.files(move |config| Ok(history::after(&config.data_dir, end.timeline, newest))).await?;
+        let newest = self.files.run(move |config| Ok(history::newest(&config.data_dir, end.timeline))).await?;
+        let later = self.files.run(move |config| Ok(history::after(&config.data_dir, end.timeline, newest))).await?;
         let forks: BTreeSet<WalPoint> = later.iter().flat_map(Lineage::switch_points).copied().collect();
-        let passed = self.first_fork_with_wal_past_it(end, forks.into_iter().rev().collect()).await?;
+        let passed = self.wal.first_fork_with_wal_past_it(end, forks.into_iter().rev().collect()).await?;
         Ok(passed.map(|fork| WalPoint { lsn: fork.lsn + WalBytes::new(1), ..fork }))
     }
 
     async fn put_aside_from(&self, end: Option<WalPoint>) -> Result<(), PgError> {
         let Some(end) = end else { return Ok(()) };
-        self.files(move |config| {
-            put_aside(&config.data_dir, end).map_err(PgError::file("setting a history file aside in", &config.data_dir))
-        })
-        .await
+        self.files
+            .run(move |config| {
+                put_aside(&config.data_dir, end)
+                    .map_err(PgError::file("setting a history file aside in", &config.data_dir))
+            })
+            .await
     }
 
     pub(crate) async fn end_of_data_within(&self, timeout: Duration) -> Option<WalPoint> {
@@ -72,15 +74,36 @@ impl Postgres {
     pub(crate) async fn restore_histories(&self) -> Result<(), PgError> {
         const DOING: &str = "restoring a history file in";
         let files =
-            self.files(|config| aside(&config.data_dir).map_err(PgError::file(DOING, &config.data_dir))).await?;
+            self.files.run(|config| aside(&config.data_dir).map_err(PgError::file(DOING, &config.data_dir))).await?;
         if files.is_empty() {
             return Ok(());
         }
         let end = self.end_of_data_within(POSITION_TIMEOUT).await;
-        self.files(move |config| {
-            files.iter().try_for_each(|file| restore_history(file, end)).map_err(PgError::file(DOING, &config.data_dir))
-        })
-        .await
+        self.files
+            .run(move |config| {
+                files
+                    .iter()
+                    .try_for_each(|file| restore_history(file, end))
+                    .map_err(PgError::file(DOING, &config.data_dir))
+            })
+            .await
+    }
+
+    /// Whether the running standby may target a timeline that the leader's history skips, and would target the leader's
+    /// after a restart.
+    pub(crate) async fn may_target_skipped_timeline(&self, replayed: WalPoint, leader: &Lineage) -> bool {
+        let mut later = self.timelines_after(replayed, leader.timeline()).await;
+        let has_leaders_file = later.pop().is_some_and(|last| last.timeline() == leader.timeline());
+        let at_start = self.data.with(|data| data.newest_history_at_start);
+        let is_skipped = |timeline: Timeline| Some(timeline) >= at_start && leader.span(timeline).is_none();
+        has_leaders_file && later.iter().map(Lineage::timeline).any(is_skipped)
+    }
+
+    /// The histories up to timeline `last` that continue from this position.
+    pub(crate) async fn timelines_after(&self, position: WalPoint, last: Timeline) -> Vec<Lineage> {
+        let later =
+            self.files.run_quick(move |config| Ok(history::after(&config.data_dir, position.timeline, last))).await;
+        later.into_iter().flatten().filter(|later| later.passes_through(position)).collect()
     }
 }
 

@@ -10,12 +10,12 @@ use tamada_model::{CommonTimeline, Lineage, Lsn, PostgresConfig, ReadError, Time
 use tamada_os::clock::Deadline;
 use tamada_pg_client::Client;
 
-use super::{LeaderPosition, LocalPosition, read_leader, read_local, unless_denied};
+use super::{Histories, LeaderPosition, LocalPosition, read_leader, read_local, unless_denied};
+use crate::PgError;
 use crate::inspect::wal_sample::{self, SegmentPosition, WalSample};
 use crate::local_wal::waldump;
-use crate::{PgError, Postgres};
 
-impl Postgres {
+impl Histories {
     /// Only the first of `common` can show that the WAL is the same, because the others are its ancestors.
     pub(super) async fn compare_wal(
         &self,
@@ -61,7 +61,7 @@ impl Postgres {
                    CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_flush_lsn() END";
         let mut client = match session {
             Some(client) => client,
-            None => self.0.connector.connect_to(host, port).await?,
+            None => self.connector.connect_to(host, port).await?,
         };
         let row = client.query_row(sql).await?;
         Ok((client, EndOfWal { segment: row.number(0), page: row.number(1), end: row.lsn(2) }))
@@ -82,7 +82,7 @@ impl Postgres {
         let end = ours.zip(theirs.end).map(|(ours, theirs)| ours.min(theirs)).filter(|end| *end > common.start);
         let Some(place) = end.and_then(|end| SegmentPosition::before(end, size)) else { return Ok(None) };
         let read = move |config: &PostgresConfig| Ok(wal_sample::read_any(&config.data_dir, common.local_files, place));
-        let sample = self.files_quick(read).await?;
+        let sample = self.files.run_quick(read).await?;
         Ok(sample.filter(|sample| !sample.bytes.is_empty()).map(|sample| (place, sample)))
     }
 
@@ -92,10 +92,10 @@ impl Postgres {
         let Some(place) = SegmentPosition::at(common.start, size) else { return Ok(None) };
         let is_here =
             move |config: &PostgresConfig| Ok(wal_sample::path(&config.data_dir, common.timeline, place).exists());
-        if !self.files_quick(is_here).await? {
+        if !self.files.run_quick(is_here).await? {
             return Ok(None);
         }
-        let first = waldump::first_record(self, common.timeline, common.start).await;
+        let first = waldump::first_record(&self.wal, common.timeline, common.start).await;
         Ok(first.map(|record| record.end(page)))
     }
 }

@@ -10,7 +10,8 @@ use tamada_process::disk::ThreadLimit;
 
 use crate::connect::Connector;
 use crate::guarded::Guarded;
-use crate::state::{ConfState, Lifecycle};
+use crate::lifecycle::Lifecycle;
+use crate::state::ConfState;
 use crate::supervisor::SharedConfig;
 use crate::tools::Tools;
 use members::MemberHosts;
@@ -18,12 +19,13 @@ pub use status::{Objection, Status};
 pub use syntax::first_error;
 
 /// Answers questions about the rules. `configure/` writes them.
+#[derive(Clone)]
 pub struct Hba {
     config: SharedConfig,
     tools: Tools,
     connector: Connector,
     conf: Guarded<ConfState>,
-    lifecycle: Guarded<Lifecycle>,
+    lifecycle: Lifecycle,
     hosts: Guarded<MemberHosts>,
     /// For the reads of the file that operators request.
     reads: ThreadLimit,
@@ -37,7 +39,7 @@ impl Hba {
         tools: &Tools,
         connector: &Connector,
         conf: &Guarded<ConfState>,
-        lifecycle: &Guarded<Lifecycle>,
+        lifecycle: &Lifecycle,
     ) -> Self {
         Self {
             config: config.clone(),

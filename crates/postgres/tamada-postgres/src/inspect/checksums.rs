@@ -9,8 +9,9 @@ use tamada_model::{PgMajor, Wall};
 use tamada_pg_client::{Client, Row};
 use tamada_wire::integrity::{ChecksumFailures, Checksums};
 
+use super::Inspector;
+use crate::PgError;
 use crate::markers::Marker;
-use crate::{PgError, Postgres};
 
 const DISK_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -19,12 +20,12 @@ const COUNTERS: &str = "SELECT datid, datname, checksum_failures, \
     (date_part('epoch', checksum_last_failure) * 1e6)::int8, (date_part('epoch', stats_reset) * 1e6)::int8 \
     FROM pg_stat_database ORDER BY 1";
 
-impl Postgres {
+impl Inspector {
     pub(super) async fn checksums(&self, client: &mut Client) -> Result<Checksums, PgError> {
         if client.version.major() < PgMajor::of(12) {
             return Ok(Checksums::default());
         }
-        let (rows, markers) = (client.query(COUNTERS).await?.concat(), self.0.markers.clone());
+        let (rows, markers) = (client.query(COUNTERS).await?.concat(), self.markers.clone());
         let update = move || {
             let stored = markers.read(Marker::ChecksumFailures).and_then(|text| serde_json::from_str(&text).ok());
             let known: Vec<ChecksumFailures> = stored.unwrap_or_default();
@@ -37,7 +38,7 @@ impl Postgres {
             }
             Checksums { enabled: rows.iter().any(|row| row.get(2).is_some()), failures }
         };
-        Ok(self.0.disk.records.run(DISK_TIMEOUT, update).await?)
+        Ok(self.files.disk.records.run(DISK_TIMEOUT, update).await?)
     }
 }
 

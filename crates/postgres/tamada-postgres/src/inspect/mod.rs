@@ -15,3 +15,35 @@ pub(crate) mod trials;
 pub(crate) mod upkeep;
 pub mod wal_sample;
 mod wraparound;
+
+use crate::connect::Connector;
+use crate::disk::FileOps;
+use crate::guarded::Guarded;
+use crate::lifecycle::Lifecycle;
+use crate::markers::Markers;
+use crate::state::ServerState;
+use crate::supervisor::{Common, SharedConfig};
+
+/// Examines the server for `doctor`, and finds the slots without WAL for the probe.
+#[derive(Clone)]
+pub struct Inspector {
+    config: SharedConfig,
+    markers: Markers,
+    files: FileOps,
+    connector: Connector,
+    lifecycle: Lifecycle,
+    server: Guarded<ServerState>,
+}
+
+impl Inspector {
+    pub(crate) fn new(common: &Common) -> Self {
+        Self {
+            config: common.config.clone(),
+            markers: common.markers.clone(),
+            files: common.files.clone(),
+            connector: common.connector.clone(),
+            lifecycle: common.lifecycle.clone(),
+            server: common.server.clone(),
+        }
+    }
+}

@@ -5,8 +5,7 @@ use tamada_model::{
 };
 use tamada_pg_client::{Client, Row, Rows};
 
-use crate::PgError;
-use crate::local_wal;
+use crate::{PgError, local_wal};
 
 /// The caller fills in the standby's timeline, which needs a replication connection, and the fields that only the agent
 /// knows.

@@ -8,9 +8,10 @@ use tamada_model::{Credentials, Role};
 use tamada_pg_client::key_refused_by_libpq;
 use tamada_process::{child, pasteable, shell_words};
 
+use super::Inspector;
 use crate::configure::parameters;
 use crate::connect::{StatementTimeout, rewind_credentials};
-use crate::{PgError, Postgres, pgbackrest, wal};
+use crate::{PgError, pgbackrest, wal};
 
 /// Calls each function that pg_rewind needs on its source.
 pub(crate) const REWIND_CALLS: &str = "SELECT pg_catalog.pg_ls_dir('global', true, false), \
@@ -50,27 +51,27 @@ fn check_key(credentials: &Credentials, host: &str) -> Result<(), PgError> {
     refusal.map_or(Ok(()), |why| Err(PgError::ConnectionFailed { at: host.to_owned(), why }))
 }
 
-impl Postgres {
+impl Inspector {
     pub async fn try_replication_login(&self, host: &str, port: u16) -> Result<(), PgError> {
-        self.0.connector.connect_replication_to(host, port).await?.query("IDENTIFY_SYSTEM").await?;
-        check_key(&self.config().replication, host)
+        self.connector.connect_replication_to(host, port).await?.query("IDENTIFY_SYSTEM").await?;
+        check_key(&self.config.get().replication, host)
     }
 
     pub async fn try_rewind_login(&self, host: &str, port: u16) -> Result<(), PgError> {
-        self.0.connector.connect_to(host, port).await?.query(REWIND_CALLS).await?;
-        check_key(rewind_credentials(&self.config()), host)
+        self.connector.connect_to(host, port).await?.query(REWIND_CALLS).await?;
+        check_key(rewind_credentials(&self.config.get()), host)
     }
 
     /// The section of `postgresql.authentication` that pg_rewind logs in with.
     pub fn rewind_purpose(&self) -> &'static str {
-        if self.config().rewind.is_some() { "rewind" } else { "superuser" }
+        if self.config.get().rewind.is_some() { "rewind" } else { "superuser" }
     }
 
     /// A promotion applies `parameters_primary`, but not an `archive_mode` in it, which needs a restart.
     pub async fn primary_settings(&self) -> Result<PrimarySettings, PgError> {
         let row =
-            self.0.connector.connect_locally("diagnostics", StatementTimeout::Short).await?.query_row(SETTINGS).await?;
-        let (config, role) = (self.config(), self.role());
+            self.connector.connect_locally("diagnostics", StatementTimeout::Short).await?.query_row(SETTINGS).await?;
+        let (config, role) = (self.config.get(), self.lifecycle.role());
         let [now, promoted] = [role, Role::Primary].map(|role| parameters::configured(&config, role, &mut Vec::new()));
         let value = |name: &str, column| match promoted.get(name) {
             Some(value) if now.get(name) != Some(value) => value.clone(),
@@ -97,7 +98,7 @@ impl Postgres {
         let Some(line) = pgbackrest_line(&settings.archive_command) else {
             return self.find_program(&settings.archive_command, timeout).await;
         };
-        let mut shell = child::shell_in(&self.data_dir(), &line);
+        let mut shell = child::shell_in(&self.files.data_dir(), &line);
         // A variable, because pgBackRest refuses an option that the command has already.
         shell.env("PGBACKREST_LOG_LEVEL_CONSOLE", "info").kill_on_drop(true);
         let output = child::output(shell, timeout).await?;
@@ -120,16 +121,16 @@ impl Postgres {
         for archive in local_archives(log).unwrap_or_default() {
             let line =
                 format!("for each in {}/[0-9]*-*/; do test -w \"$each\" || exit; done", pasteable::quote(&archive));
-            let mut shell = child::shell_in(&self.data_dir(), &line);
+            let mut shell = child::shell_in(&self.files.data_dir(), &line);
             shell.kill_on_drop(true);
             if !child::output(shell, timeout).await?.ok() {
                 return Ok(ArchiveTrial::Failed(format!("the archive in {archive} is not writable")));
             }
         }
-        let name =
-            format!("{}-{}", self.config().scope, self.config().name).replace(|c: char| !c.is_alphanumeric(), "-");
+        let name = format!("{}-{}", self.config.get().scope, self.config.get().name)
+            .replace(|c: char| !c.is_alphanumeric(), "-");
         if let Some(line) = object_store_line(push, log, &format!("tamada-doctor-{name}")) {
-            let output = child::output(child::shell_in(&self.data_dir(), &line), timeout).await?;
+            let output = child::output(child::shell_in(&self.files.data_dir(), &line), timeout).await?;
             if !output.ok() {
                 let quote = first_lines(&output.stderr, 1);
                 return Ok(ArchiveTrial::Failed(format!("the repository is not writable: {quote}")));
@@ -143,7 +144,7 @@ impl Postgres {
             return Ok(ArchiveTrial::Failed("archive_command is empty".to_owned()));
         };
         if program.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c)) {
-            let search = child::shell_in(&self.data_dir(), &format!("command -v {program}"));
+            let search = child::shell_in(&self.files.data_dir(), &format!("command -v {program}"));
             if !child::output(search, timeout).await?.ok() {
                 return Ok(ArchiveTrial::Failed(format!("the program {program} of archive_command is not found")));
             }

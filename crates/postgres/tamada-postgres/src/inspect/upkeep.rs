@@ -7,9 +7,10 @@ use tamada_model::Live;
 use tamada_pg_client::{Client, ClientError, Row};
 use tamada_wire::diagnostics::{Server, Slot};
 
+use super::Inspector;
+use crate::PgError;
 use crate::connect::StatementTimeout;
 use crate::slots::is_table_copy;
-use crate::{PgError, Postgres};
 
 const SERVER: &str = "SELECT current_setting('archive_mode') = 'always' \
         OR current_setting('archive_mode') = 'on' AND NOT pg_is_in_recovery(), \
@@ -60,7 +61,7 @@ pub struct Upkeep {
     pub tls_files: Vec<(String, PathBuf)>,
 }
 
-impl Postgres {
+impl Inspector {
     /// Searches once for each start of the agent or the server, and when streaming begins or ends. Otherwise a member
     /// would publish a logical slot that `tamada free-space` has given up as usable, until the next diagnostics.
     pub(crate) async fn find_slots_without_wal(
@@ -70,7 +71,7 @@ impl Postgres {
         live: &Live,
     ) -> Result<(), PgError> {
         let now = (postmaster, live.is_streaming());
-        let searched = self.0.server.with(|server| server.slot_copies.last_search.replace(now));
+        let searched = self.server.with(|server| server.slot_copies.last_search.replace(now));
         if searched != Some(now) && live.slots.iter().any(|slot| slot.logical) {
             let rows = match client.query(SLOTS).await {
                 Err(ClientError::Refused { .. }) => return Ok(()),
@@ -83,7 +84,7 @@ impl Postgres {
 
     /// A consumer that retries makes its slot active for a moment, which does not bring the WAL back.
     fn note_slots_without_wal(&self, rows: &[Row]) {
-        self.0.server.with(|server| {
+        self.server.with(|server| {
             let known = &mut server.slot_copies.without_wal;
             let retried = |row: &Row| row.lsn(6).filter(|at| row.boolean(1) && known.contains(at));
             *known = rows.iter().filter_map(|row| row.lsn(5).or_else(|| retried(row))).collect();
@@ -91,8 +92,8 @@ impl Postgres {
     }
 
     pub async fn upkeep(&self) -> Result<Upkeep, PgError> {
-        self.check_login_is_useful()?;
-        let mut client = self.0.connector.connect_locally("diagnostics", StatementTimeout::Short).await?;
+        self.connector.check_login_is_useful()?;
+        let mut client = self.connector.connect_locally("diagnostics", StatementTimeout::Short).await?;
         let server = client.query_row(SERVER).await?;
         let tls_files = client.query(TLS_FILES).await?.concat();
         let server = Server {
@@ -114,14 +115,14 @@ impl Postgres {
             wraparound: Some(self.wraparound(&mut client).await?),
             checksums: Some(self.checksums(&mut client).await?),
         };
-        let tls_files = tls_files.iter().map(|row| (row.text(0), self.data_dir().join(row.text(1)))).collect();
+        let tls_files = tls_files.iter().map(|row| (row.text(0), self.files.data_dir().join(row.text(1)))).collect();
         Ok(Upkeep { server, tls_files })
     }
 }
 
-async fn slots(postgres: &Postgres, client: &mut Client) -> Result<Vec<Slot>, PgError> {
+async fn slots(inspector: &Inspector, client: &mut Client) -> Result<Vec<Slot>, PgError> {
     let rows = client.query(SLOTS).await?.concat();
-    postgres.note_slots_without_wal(&rows);
+    inspector.note_slots_without_wal(&rows);
     let slots = rows.iter().map(|row| Slot {
         name: row.text(0),
         active: row.boolean(1),

@@ -8,9 +8,10 @@ use tamada_pg_client::{Client, Row};
 use tamada_wire::integrity::{DEFAULT_FREEZE_AGE, Holder, IdSpace, OldTable, Wraparound};
 use tokio::time::timeout;
 
+use super::Inspector;
+use crate::PgError;
 use crate::connect::StatementTimeout;
 use crate::equivalence::locked_databases;
-use crate::{PgError, Postgres};
 
 /// The table is a detail, and must not cost the rest of the diagnostics.
 const TABLE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -41,7 +42,7 @@ fn oldest_database(age: &str, setting: &str) -> String {
     )
 }
 
-impl Postgres {
+impl Inspector {
     pub(super) async fn wraparound(&self, client: &mut Client) -> Result<Wraparound, PgError> {
         let major = client.version.major();
         let reserve = if major >= PgMajor::of(14) { 3_000_000 } else { 1_000_000 };
@@ -103,7 +104,7 @@ impl Postgres {
              WHERE relkind IN ('r', 'm', 't') AND NOT relfrozenxid = '0' ORDER BY {age} DESC, relkind = 't', pid LIMIT 1"
         );
         let database = Some(space.database.as_str());
-        let mut client = self.0.connector.connect_to_database("diagnostics", StatementTimeout::Short, database).await?;
+        let mut client = self.connector.connect_to_database("diagnostics", StatementTimeout::Short, database).await?;
         let row = client.query_row(&sql).await?;
         space.table = Some(OldTable { name: row.text(0), is_temporary: row.boolean(1), vacuum_pid: row.number(2) });
         Ok(())

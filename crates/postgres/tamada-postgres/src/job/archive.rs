@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use tamada_model::{ControlState, Role, Wait};
 use tamada_os::clock::Deadline;
-use tamada_process::child;
 
 use super::{CancelToken, JobHandle};
 use crate::archiver::kept_wal::Keep;
@@ -21,7 +20,8 @@ impl Postgres {
     /// The WAL may still be only in `pg_wal`.
     pub(super) async fn save_unarchived_wal(&self, handle: &JobHandle) -> Result<(), PgError> {
         // Copying is faster than archiving.
-        if self.has_unarchived_wal().await? && self.keep_unarchived_wal(Keep::Copy).await.is_err() {
+        if self.0.archiver.has_unarchived_wal().await? && self.0.archiver.keep_unarchived_wal(Keep::Copy).await.is_err()
+        {
             self.archive_ready(handle).await;
         }
         self.move_unsaved_wal(handle).await
@@ -32,10 +32,10 @@ impl Postgres {
         if handle.cancel.is_cancelled() {
             return Err(PgError::Cancelled);
         }
-        if !self.has_unarchived_wal().await? {
+        if !self.0.archiver.has_unarchived_wal().await? {
             return Ok(());
         }
-        let Err(error) = self.keep_unarchived_wal(Keep::MoveIfNeeded).await else { return Ok(()) };
+        let Err(error) = self.0.archiver.keep_unarchived_wal(Keep::MoveIfNeeded).await else { return Ok(()) };
         let refusal = PgError::Misconfigured(format!(
             "this would lose WAL that is not archived ({}); repair the archive, add space, or give that WAL up by \
              removing {}",
@@ -53,41 +53,43 @@ impl Postgres {
 
     /// Archives or keeps the segments marked `.ready`, which a rewind or a restore would lose.
     pub(super) async fn archive_ready(&self, handle: &JobHandle) {
-        let Some(command) = self.archive_command().await else { return self.try_to_keep_unarchived_wal().await };
+        let Some(command) = self.0.archiver.archive_command().await else {
+            return self.0.archiver.try_to_keep_unarchived_wal().await;
+        };
         // An unfinished rewind has replaced the files with the source's, which may be incomplete.
         let markers = self.0.markers.clone();
         if self.files(move |_| Ok(markers.find(Marker::Rewind).is_some())).await.unwrap_or(false) {
             return;
         }
-        let mut cancel = handle.cancel.watched_by(self, Wait::Archiver);
+        let mut cancel = handle.cancel.watched_by(&self.0.waits, Wait::Archiver);
         loop {
             let failure = match self.archive_all(&command, &cancel).await {
                 Ok(()) | Err(PgError::Cancelled) => return,
                 Err(failure) => failure,
             };
-            let Err(error) = self.keep_unarchived_wal(Keep::MoveIfNeeded).await else { return };
+            let Err(error) = self.0.archiver.keep_unarchived_wal(Keep::MoveIfNeeded).await else { return };
             tracing::error!("{}", error.with_causes());
             // `pg_wal` has the only copy. An archive that hangs may come back. A command that fails may do so forever.
             if !matches!(failure, PgError::Stalled(_)) {
                 return;
             }
             // This limit doubles, so a command that is only slow finishes in the end.
-            cancel = handle.cancel.watched_by(self, Wait::KeptWal);
+            cancel = handle.cancel.watched_by(&self.0.waits, Wait::KeptWal);
         }
     }
 
     /// For a step that need not wait for the archive, because a later one saves what is left. A failure is logged.
     pub(super) async fn try_to_archive_ready(&self, handle: &JobHandle) {
-        if self.has_unarchived_wal().await.unwrap_or(false)
-            && let Some(command) = self.archive_command().await
+        if self.0.archiver.has_unarchived_wal().await.unwrap_or(false)
+            && let Some(command) = self.0.archiver.archive_command().await
         {
-            let _ = self.archive_all(&command, &handle.cancel.watched_by(self, Wait::Archiver)).await;
+            let _ = self.archive_all(&command, &handle.cancel.watched_by(&self.0.waits, Wait::Archiver)).await;
         }
     }
 
     pub(crate) async fn archive_all(&self, command: &str, cancel: &CancelToken) -> Result<(), PgError> {
         for segment in self.files(|config| wal::unarchived(&config.data_dir)).await? {
-            self.archive(command, &Path::new("pg_wal").join(&segment), cancel).await?;
+            self.0.archiver.archive(command, &Path::new("pg_wal").join(&segment), cancel).await?;
             // If the status file cannot be renamed, the segment is archived twice, which an archive has to tolerate.
             let _ = self.files(move |config| Ok(wal::mark_done(&config.data_dir, &segment))).await;
         }
@@ -111,15 +113,15 @@ impl Postgres {
         let is_clean = state == ControlState::ShutDown;
         let is_due = is_clean && self.changes_role(role) || has_upstream && (is_clean || state.is_dirty_primary());
         // The search of the standby reports an unreadable status.
-        if !is_due || !self.has_unarchived_wal().await.unwrap_or(false) {
+        if !is_due || !self.0.archiver.has_unarchived_wal().await.unwrap_or(false) {
             return Ok(());
         }
         // With `always`, a standby retains the files and archives them itself.
-        let retains_wal = self.setting_after_restart("archive_mode").await.as_deref() == Some("always");
+        let retains_wal = self.0.configurator.setting_after_restart("archive_mode").await.as_deref() == Some("always");
         if has_upstream && role == Role::Replica && !retains_wal {
             return self.save_unarchived_wal(handle).await;
         }
-        if self.keep_unarchived_wal(Keep::Copy).await.is_err() {
+        if self.0.archiver.keep_unarchived_wal(Keep::Copy).await.is_err() {
             self.try_to_archive_ready(handle).await;
         }
         Ok(())
@@ -132,46 +134,19 @@ impl Postgres {
     /// PostgreSQL archives only full segments, and the shutdown checkpoint starts a new one. A site that follows
     /// through the archive alone would be promoted without that record, and this whole cluster would need a rewind.
     pub(super) async fn archive_last_segment(&self, handle: &JobHandle) {
-        self.refresh_control(Deadline::after(CONTROL_TIMEOUT)).await;
+        self.0.wal.refresh_control(Deadline::after(CONTROL_TIMEOUT)).await;
         let control =
             self.0.data.with(|data| data.control.clone()).filter(|control| control.state == ControlState::ShutDown);
         let segment = control.and_then(|control| {
             let place = SegmentPosition::at(control.checkpoint, control::segment_size(&control)?)?;
             Some(place.file_name(control.checkpoint_timeline?))
         });
-        let (Some(segment), Some(command)) = (segment, self.archive_command().await) else { return };
+        let (Some(segment), Some(command)) = (segment, self.0.archiver.archive_command().await) else { return };
         let path = Path::new("pg_wal").join(segment);
-        let archive = |cancel: CancelToken| async move { self.archive(&command, &path, &cancel).await };
+        let archive = |cancel: CancelToken| async move { self.0.archiver.archive(&command, &path, &cancel).await };
         // A failure is logged, and the standby leader must start in any case.
-        let _ = handle.cancel.watched_by(self, Wait::Archiver).with_timeout(LAST_SEGMENT_TIMEOUT, archive).await;
-    }
-
-    /// `None` also with an `archive_library`, which only the server can run.
-    pub(crate) async fn archive_command(&self) -> Option<String> {
-        let is_set = |value: &String| !value.is_empty();
-        self.setting_after_restart("archive_mode").await.filter(|mode| mode == "on" || mode == "always")?;
-        match self.setting_after_restart("archive_library").await.filter(is_set) {
-            Some(_) => None,
-            None => self.setting_after_restart("archive_command").await.filter(is_set),
-        }
-    }
-
-    /// `path` is absolute, or relative to the data directory.
-    pub(crate) async fn archive(&self, command: &str, path: &Path, cancel: &CancelToken) -> Result<(), PgError> {
-        let segment = path.file_name().unwrap_or_default().to_string_lossy();
-        let line = wal::expand(command, &path.to_string_lossy(), &segment);
-        tracing::info!("Trying to archive {segment}: {line}");
-        let failure = match child::run(child::shell_in(&self.data_dir(), &line), cancel).await {
-            Ok(0) => return Ok(()),
-            Ok(code) => PgError::Exited {
-                tool: "archive_command".into(),
-                code: code.to_string(),
-                detail: "see the agent's output".into(),
-            },
-            Err(error) => error.into(),
-        };
-        tracing::info!("Failed to archive WAL segment {segment}");
-        Err(failure)
+        let _ =
+            handle.cancel.watched_by(&self.0.waits, Wait::Archiver).with_timeout(LAST_SEGMENT_TIMEOUT, archive).await;
     }
 }
 

@@ -68,7 +68,7 @@ impl Postgres {
 
     async fn timed_checkpoint(&self, client: &mut Client) -> Result<Duration, PgError> {
         let started = Stopwatch::start();
-        self.await_checkpoint(client.query(checkpoint_before_shutdown(self.major()))).await?;
+        self.0.waits.await_checkpoint(client.query(checkpoint_before_shutdown(self.major()))).await?;
         Ok(started.time())
     }
 }

@@ -9,11 +9,10 @@ use super::JobHandle;
 use super::clone::Source;
 use super::fill::CopyMethod;
 use crate::options::{Options, Program, options, tablespace_mapping_option};
-use crate::pgpass;
 use crate::storage::staging::{Destinations, Targets};
 use crate::tools::Tool;
 use crate::watch::tool_run::ToolExit;
-use crate::{PgError, Postgres};
+use crate::{PgError, Postgres, pgpass};
 
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 

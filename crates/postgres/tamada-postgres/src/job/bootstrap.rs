@@ -21,9 +21,9 @@ use crate::{PgError, Postgres, bootstrap_record};
 
 impl Postgres {
     pub(super) async fn bootstrap(&self, handle: &JobHandle) -> Outcome {
-        self.0.bootstrap.with(|bootstrap| bootstrap.is_running = true);
+        self.0.lifecycle.bootstrap.with(|bootstrap| bootstrap.is_running = true);
         if self.config().bootstrap.method.is_some() {
-            self.0.copy_layout.set(None);
+            self.0.jobs.copy_layout.set(None);
             let end = self.custom_bootstrap(handle).await?;
             return self.check_restored_login(handle).await.map(|()| end);
         }
@@ -50,7 +50,7 @@ impl Postgres {
     /// Verifies that the data directory is empty, so that a mistaken job destroys no data. A server that still runs
     /// after its directory was removed is stopped.
     pub(super) async fn check_empty(&self, handle: &JobHandle) -> Result<(), PgError> {
-        self.0.copy_layout.set(None);
+        self.0.jobs.copy_layout.set(None);
         let markers = self.0.markers.clone();
         self.files(move |config| match data_dir::scan(&config.data_dir, &markers) {
             Files::Empty => Ok(()),

@@ -41,7 +41,7 @@ impl Postgres {
             let mut watch = self.watch_recovery(bootstrap_record::recovery_log(&self.config())).await?;
             let ended = self.recover(&mut watch, handle).await;
             if matches!(ended, Ok(Some(_)) | Err(PgError::Cancelled)) {
-                self.0.copy_layout.set(None);
+                self.0.jobs.copy_layout.set(None);
             }
             let Some(end) = ended? else { return Ok(Recovered::Promoted) };
             // More WAL may have reached the archive since the operator accepted its end. The target is given up only if
@@ -58,9 +58,12 @@ impl Postgres {
                 RecoveryEnd::EndOfWal | RecoveryEnd::TargetBeforeBackupEnd => tracing::error!("{cause}"),
             }
             let hint = hint(&self.config(), name, section, end);
-            self.0.bootstrap.with(|bootstrap| bootstrap.stopped_recovery = Some(StoppedRecovery { cause, hint }));
+            self.0
+                .lifecycle
+                .bootstrap
+                .with(|bootstrap| bootstrap.stopped_recovery = Some(StoppedRecovery { cause, hint }));
             let decision = self.await_decision(section, end, handle).await;
-            self.0.bootstrap.with(|bootstrap| bootstrap.stopped_recovery = None);
+            self.0.lifecycle.bootstrap.with(|bootstrap| bootstrap.stopped_recovery = None);
             if let Some(recovered) = decision? {
                 return Ok(recovered);
             }
@@ -73,7 +76,7 @@ impl Postgres {
 
     async fn warn_without_promotion(&self, name: &str, section: &Document) -> Result<(), PgError> {
         let mut settings = self.0.conf.with(|conf| conf.recovery.clone());
-        if self.custom_start().is_some_and(|custom| custom.keeps_recovery) {
+        if self.0.lifecycle.custom_start().is_some_and(|custom| custom.keeps_recovery) {
             settings.extend(self.files(|config| Ok(auto_conf::recovery_settings(config))).await?);
         }
         let promotes = settings.get("recovery_target_action").is_some_and(|action| action == "promote");
@@ -155,7 +158,10 @@ impl Postgres {
             tracing::info!("recovering to the target once more, to promote there as requested");
         }
         self.files(move |config| auto_conf::append(config, &settings)).await?;
-        self.0.bootstrap.with(|bootstrap| bootstrap.custom.iter_mut().for_each(|custom| custom.keeps_recovery = true));
+        self.0
+            .lifecycle
+            .bootstrap
+            .with(|bootstrap| bootstrap.custom.iter_mut().for_each(|custom| custom.keeps_recovery = true));
         Ok(())
     }
 }

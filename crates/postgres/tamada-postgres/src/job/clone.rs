@@ -12,9 +12,8 @@ use super::{JobHandle, Outcome};
 use crate::configure::files;
 use crate::inspect::data_dir;
 use crate::markers::Marker;
-use crate::pgpass;
 use crate::storage::{Replaces, aside, fstab};
-use crate::{PgError, Postgres};
+use crate::{PgError, Postgres, pgpass};
 
 /// The server to copy from, in the form that replica methods need.
 pub(super) struct Source {
@@ -105,7 +104,7 @@ impl Postgres {
             // The copy checks this too, but only after the server has been stopped.
             self.files(|config| fstab::check_mounted(&config.data_dir)).await?;
             match old_data {
-                OldData::Remove => drop(self.has_unarchived_wal().await?),
+                OldData::Remove => drop(self.0.archiver.has_unarchived_wal().await?),
                 OldData::SetAside => self.check_room_beside_data(source).await?,
             }
             self.source_major(source).await
@@ -145,7 +144,7 @@ impl Postgres {
             }
             Err(error) => Err(error),
         };
-        self.report_discarded_wal(discarded);
+        self.0.histories.report_discarded_wal(discarded);
         end
     }
 
@@ -166,7 +165,7 @@ impl Postgres {
     async fn discarded_for(&self, source: &CloneSource) -> Option<Discarded> {
         let CloneSource::Member { member, .. } = source else { return None };
         let history = self.history_of(&Upstream::Member(member.clone())).await.ok()?;
-        self.measure_discarded_wal(&history).await
+        self.0.histories.measure_discarded_wal(&history).await
     }
 
     /// Checks that the source accepts a replication connection before any data is removed, unless a method can restore
@@ -304,7 +303,7 @@ impl Postgres {
     /// The OID and location of each tablespace of the source. A copy fills those locations before it links to them, so
     /// after a failure nothing else leads to its files.
     pub(super) async fn source_tablespaces(&self, source: &Source) -> Vec<(String, PathBuf)> {
-        self.tablespaces_at(self.resolve_host(&source.server).await).await
+        self.tablespaces_at(self.0.histories.resolve_host(&source.server).await).await
     }
 
     pub(super) async fn tablespaces_at(&self, server: Option<(String, u16)>) -> Vec<(String, PathBuf)> {

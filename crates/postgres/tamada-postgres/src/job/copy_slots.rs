@@ -16,7 +16,7 @@ impl Postgres {
             Ok(copies) => copies,
             Err(error) => return Ok(not_now(from, &error.with_causes())),
         };
-        if let Some(why) = self.start_obstacle(copies.iter().map(|copy| copy.name.clone())).await? {
+        if let Some(why) = self.0.slots.start_obstacle(copies.iter().map(|copy| copy.name.clone())).await? {
             return Ok(not_now(from, &why));
         }
         let timeout = None;
@@ -28,7 +28,7 @@ impl Postgres {
         slot_files::read(
             &mut self.0.connector.connect_to(&from.host, from.port).await?,
             slots,
-            self.has_native_slot_sync(),
+            self.0.slots.has_native_slot_sync(),
         )
         .await
     }

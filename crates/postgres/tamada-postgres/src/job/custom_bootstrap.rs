@@ -53,7 +53,7 @@ impl Postgres {
             let recovers = self.files(|config| Ok(data_dir::recovery_configured(&config.data_dir))).await?;
             let parameters = recovery_conf(&self.config(), &steps, self.major()).map(|conf| conf.parameters);
             self.0.conf.with(|conf| conf.recovery = parameters.unwrap_or_default());
-            self.0.bootstrap.with(|bootstrap| bootstrap.custom = Some(start_options(&steps, recovers)));
+            self.0.lifecycle.bootstrap.with(|bootstrap| bootstrap.custom = Some(start_options(&steps, recovers)));
             if !recovers {
                 let (callback, state) = (Some(Callback::OnStart), State::BootstrapStarting);
                 let start = Start { role: Role::Primary, timeout: None, callback, state };
@@ -88,7 +88,7 @@ impl Postgres {
         let (status, unfinished, mut replaces) = found.await?;
         match status {
             Some(MethodStatus::Unfinished) => {
-                if self.discover().await?.is_some() {
+                if self.0.process.discover().await?.is_some() {
                     self.stop(&immediately(Some(self.config().retry_timeout)), RunCallback::No, handle).await?;
                 }
                 if unfinished == Some(bootstrap_record::digest(section)) {
@@ -139,7 +139,7 @@ impl Postgres {
         }
         if keeps_data {
             // Without a layout, an abandoned bootstrap leaves the data where it is.
-            self.0.copy_layout.set(None);
+            self.0.jobs.copy_layout.set(None);
         }
         method.result(ended?)
     }

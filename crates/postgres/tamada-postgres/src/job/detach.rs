@@ -18,9 +18,8 @@ use tokio::time::{sleep, timeout};
 
 use super::{JobHandle, Outcome};
 use crate::inspect::monitor::is_conflict;
-use crate::local_wal;
 use crate::supervisor::conf_path;
-use crate::{PgError, Postgres};
+use crate::{PgError, Postgres, local_wal};
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
@@ -52,12 +51,13 @@ impl Postgres {
     /// not get its next upstream.
     pub(crate) fn end_abandoned_receiver(&self, probe: &Probe) {
         let receiver = probe.live().and_then(|live| live.standby()?.receiver.as_ref());
-        let is_abandoned = receiver.is_some_and(|receiver| receiver.status == "waiting") && !self.has_upstream();
+        let is_abandoned =
+            receiver.is_some_and(|receiver| receiver.status == "waiting") && !self.0.startup.has_upstream();
         let Some(postmaster) = self.postmaster().filter(|_| is_abandoned) else { return };
         let postgres = self.clone();
         tokio::spawn(async move {
             let receivers = postgres.children_named(postmaster.pid, "walreceiver").await.unwrap_or_default();
-            for receiver in receivers.iter().filter(|_| !postgres.has_upstream()) {
+            for receiver in receivers.iter().filter(|_| !postgres.0.startup.has_upstream()) {
                 // The next probe tries again.
                 let _ = receiver.signal(Signal::TERM);
             }
@@ -66,18 +66,18 @@ impl Postgres {
 
     /// Terminates the sessions that block replay now, and those that do before the standby streams again.
     pub async fn terminate_conflicts_until_streaming(&self) {
-        self.terminate_conflicts().await;
+        self.0.startup.terminate_conflicts().await;
         tokio::spawn(timeout(UNBLOCK_TIMEOUT, self.clone().unblock_replay()));
     }
 
     /// The next WAL receiver starts only when all received WAL is replayed, and the primary's commits wait for it.
     async fn unblock_replay(self) {
-        while let Ok(row) = self.heartbeat_row(REPLAY_WAIT).await
+        while let Ok(row) = self.0.connector.heartbeat_row(REPLAY_WAIT).await
             && let Some(wait_event) = row.get(0)
             && local_wal::from_wait_event(wait_event) == LocalWal::Replaying
         {
             if is_conflict(wait_event) {
-                self.terminate_conflicts().await;
+                self.0.startup.terminate_conflicts().await;
             }
             sleep(UNBLOCK_INTERVAL).await;
         }
@@ -99,7 +99,7 @@ impl Postgres {
     /// The reload has no effect if a file has a syntax error, or the command line sets the parameter.
     async fn await_no_conninfo(&self) -> Result<(), PgError> {
         let mut pause = POLL_INTERVAL;
-        while self.heartbeat_row("SHOW primary_conninfo").await?.get(0) != Some("") {
+        while self.0.connector.heartbeat_row("SHOW primary_conninfo").await?.get(0) != Some("") {
             sleep(pause).await;
             pause += POLL_INTERVAL;
         }

@@ -77,7 +77,7 @@ impl Postgres {
         finish: impl FnOnce(&PostgresConfig) -> Result<(), PgError> + Send + 'static,
         handle: &JobHandle,
     ) -> Result<ToolExit, PgError> {
-        self.0.copy_layout.set(None);
+        self.0.jobs.copy_layout.set(None);
         if handle.cancel.is_cancelled() {
             return Err(PgError::Cancelled);
         }
@@ -95,9 +95,9 @@ impl Postgres {
         let layout = self.begin_copy(filler, destinations.clone()).await?;
         let run = async {
             let (layout, targets) = self.make_room(layout, filler, destinations.clone()).await?;
-            self.0.copy_layout.set(Some(layout.clone()));
+            self.0.jobs.copy_layout.set(Some(layout.clone()));
             let started = |group| self.0.markers.record_process_group(Marker::Copy, group);
-            let program = self.run_tool(label, command(&targets), &handle.cancel, started);
+            let program = self.0.waits.run_tool(label, command(&targets), &handle.cancel, started);
             let exit = tokio::select! {
                 exit = self.with_inner_marker(&layout, program) => exit?,
                 // With `keep_data`, the size of the directory says nothing about the progress.
@@ -149,7 +149,7 @@ impl Postgres {
     async fn end_staging(&self, mut layout: Layout) -> Result<Layout, PgError> {
         let (markers, major) = (self.0.markers.clone(), self.tools().major());
         let layout = self.files(move |_| layout.begin_writing(false, major, &markers).map(|()| layout)).await?;
-        self.0.copy_layout.set(Some(layout.clone()));
+        self.0.jobs.copy_layout.set(Some(layout.clone()));
         Ok(layout)
     }
 
@@ -160,7 +160,7 @@ impl Postgres {
         if file.is_none() {
             return Ok(());
         }
-        if self.discover().await?.is_some() || !orphans::wait_gone(file, ORPHAN_TIMEOUT).await {
+        if self.0.process.discover().await?.is_some() || !orphans::wait_gone(file, ORPHAN_TIMEOUT).await {
             let data_dir = self.data_dir();
             return Err(PgError::Misconfigured(format!("PostgreSQL is still running in {data_dir:?}: stop it first")));
         }
@@ -173,8 +173,10 @@ impl Postgres {
         loop {
             tokio::time::sleep(pause).await;
             let (data_dir, begin) = (self.data_dir(), boottime());
-            if let Ok(bytes) = self.0.disk.polls.run(MARK_TIMEOUT, move || storage::size_of_cluster(&data_dir)).await {
-                self.record_size(bytes);
+            if let Ok(bytes) =
+                self.0.files.disk.polls.run(MARK_TIMEOUT, move || storage::size_of_cluster(&data_dir)).await
+            {
+                self.0.waits.record_size(bytes);
             }
             // Reading a directory of many files must not slow down the copy.
             pause = MEASURE_INTERVAL.max(boottime().saturating_sub(begin) * 20);
@@ -206,7 +208,7 @@ impl Postgres {
             Ok(layout)
         });
         let layout = layout.await?;
-        self.0.copy_layout.set(Some(layout.clone()));
+        self.0.jobs.copy_layout.set(Some(layout.clone()));
         Ok(layout)
     }
 
@@ -250,7 +252,7 @@ impl Postgres {
     /// Removes what a failed or cancelled copy wrote. With `keep_data` nothing is removed: data that the method has not
     /// changed is usable again, and changed data waits for the next attempt.
     pub(super) async fn clean_up_copy(&self, filler: CopyMethod) -> Result<(), PgError> {
-        let Some(mut layout) = self.0.copy_layout.replace(None) else { return Ok(()) };
+        let Some(mut layout) = self.0.jobs.copy_layout.replace(None) else { return Ok(()) };
         let (markers, major) = (self.0.markers.clone(), self.tools().major());
         self.files(move |config| {
             if layout.has_other_data() {
@@ -296,7 +298,7 @@ impl Postgres {
             }
             let layout = layout.clone();
             // A disk that hangs holds up the program as well.
-            let _ = self.0.disk.run(MARK_TIMEOUT, move || layout.mark_inside()).await;
+            let _ = self.0.files.disk.run(MARK_TIMEOUT, move || layout.mark_inside()).await;
         }
     }
 }

@@ -18,10 +18,10 @@ impl Postgres {
         timeout: Option<Duration>,
         handle: &JobHandle,
     ) -> Outcome {
-        let running = self.discover().await?.is_some();
+        let running = self.0.process.discover().await?.is_some();
         let changes = self.changes_role(role);
         if !running {
-            self.note_own_wal().await?;
+            self.0.histories.note_own_wal().await?;
             self.save_wal_of_former_primary(*upstream != Upstream::None, role, handle).await?;
         }
         if !running && role == Role::StandbyLeader {
@@ -39,9 +39,9 @@ impl Postgres {
         let limit = timeout.filter(|timeout| !timeout.is_zero());
         let start = Start { role, timeout: limit, callback, state: State::Starting };
         let started = if running { self.stop_and_start(start, handle).await } else { self.start(start, handle).await };
-        self.record_start_error(started.as_ref().err());
+        self.0.histories.record_start_error(started.as_ref().err());
         if changes && started.is_ok() {
-            self.fire(Callback::OnRoleChange, role);
+            self.0.callbacks.fire(Callback::OnRoleChange, role);
         }
         started.map(Into::into)
     }

@@ -7,6 +7,7 @@ use tamada_model::{ShutdownPosition, State, Wait};
 use tamada_process::child::{ChildError, Interrupt};
 use tokio::sync::{Notify, watch};
 
+use crate::watch::Waits;
 use crate::{PgError, Postgres};
 
 /// The progress of a running job.
@@ -49,7 +50,7 @@ impl JobHandle {
 
     /// The same handle, for a step whose program is another wait than the job's.
     pub(crate) fn waiting_for(&self, postgres: &Postgres, wait: Wait) -> Self {
-        Self { cancel: self.cancel.watched_by(postgres, wait), ..self.clone() }
+        Self { cancel: self.cancel.watched_by(&postgres.0.waits, wait), ..self.clone() }
     }
 
     pub(crate) fn report(&self, progress: JobProgress) {
@@ -65,7 +66,7 @@ impl JobHandle {
 ///
 /// The token also ends a program that makes no progress, so that a job cannot run one without a deadline.
 #[derive(Clone, Default)]
-pub struct CancelToken(Arc<Inner>, Option<(Postgres, Wait)>);
+pub struct CancelToken(Arc<Inner>, Option<(Waits, Wait)>);
 
 impl std::fmt::Debug for CancelToken {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -125,8 +126,8 @@ impl CancelToken {
         }
     }
 
-    pub(crate) fn watched_by(&self, postgres: &Postgres, wait: Wait) -> Self {
-        Self(Arc::clone(&self.0), Some((postgres.clone(), wait)))
+    pub(crate) fn watched_by(&self, waits: &Waits, wait: Wait) -> Self {
+        Self(Arc::clone(&self.0), Some((waits.clone(), wait)))
     }
 
     /// Runs optional work with a token that is cancelled with the job, or after `time`.
@@ -164,7 +165,7 @@ impl Interrupt for CancelToken {
     async fn interrupts(&self, pid: i32) -> ChildError {
         let stalled = async {
             match &self.1 {
-                Some((postgres, wait)) => postgres.program_stalls(pid, *wait).await,
+                Some((waits, wait)) => waits.program_stalls(pid, *wait).await,
                 None => std::future::pending().await,
             }
         };

@@ -18,13 +18,13 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 impl Postgres {
     /// Called in every HA cycle that finds a primary whose `post_bootstrap` is pending. Never waits for the attempt.
     pub(crate) fn resume_post_bootstrap(&self) {
-        if self.0.bootstrap.with(|bootstrap| bootstrap.is_running)
+        if self.0.lifecycle.bootstrap.with(|bootstrap| bootstrap.is_running)
             || self.0.conf.with(|conf| conf.reload.paused)
             || self.is_busy()
         {
             return;
         }
-        let Ok(attempt) = Arc::clone(&self.0.resuming_post_bootstrap).try_lock_owned() else { return };
+        let Ok(attempt) = Arc::clone(&self.0.jobs.resuming_post_bootstrap).try_lock_owned() else { return };
         let postgres = self.clone();
         tokio::spawn(async move {
             if let Err(error) = postgres.finish_interrupted_bootstrap().await {

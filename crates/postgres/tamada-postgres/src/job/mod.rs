@@ -28,7 +28,7 @@ mod restart;
 mod restore;
 mod restore_overshoot;
 mod restore_plan;
-pub(crate) mod rewind;
+mod rewind;
 mod socket_locks;
 mod start;
 pub mod start_failure;
@@ -44,7 +44,6 @@ pub(crate) use repository_bootstrap::is_built_in;
 pub use repository_bootstrap::{BackedUpSettings, PlannedRestore, RestorePlanner};
 pub(crate) use restore::target_parameter;
 
-use crate::supervisor::InProgress;
 use crate::{PgError, Postgres};
 use start::Started;
 
@@ -57,7 +56,7 @@ pub(crate) type Outcome = Result<JobEnd, PgError>;
 impl Postgres {
     /// Runs a job to its end.
     pub async fn run(&self, job: Job, handle: JobHandle) -> JobEnd {
-        let _in_progress = InProgress::begin(&self.0.jobs);
+        let _in_progress = self.0.lifecycle.begin_job();
         let text = job.text();
         let handle = handle.waiting_for(self, job.program_wait());
         // This future is as large as that of the largest job, which is too much for the stacks of all callers.

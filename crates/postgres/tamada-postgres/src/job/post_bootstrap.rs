@@ -14,9 +14,8 @@ use super::{JobHandle, Outcome};
 use crate::address::Protocol;
 use crate::configure::files;
 use crate::connect::StatementTimeout;
-use crate::pgpass;
 use crate::state::BootstrapState;
-use crate::{PgError, Postgres, bootstrap_record, roles};
+use crate::{PgError, Postgres, bootstrap_record, pgpass, roles};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -30,14 +29,14 @@ impl Postgres {
             tracing::error!("post_bootstrap: {}", error.with_causes());
         }
         done?;
-        self.0.bootstrap.set(BootstrapState::default());
+        self.0.lifecycle.bootstrap.set(BootstrapState::default());
         Ok(JobEnd::Done)
     }
 
     async fn create_users_and_run_script(&self, handle: &JobHandle) -> Result<(), PgError> {
         let config = self.config();
         let mut client = self.connect_for_roles().await?;
-        let is_restored = self.custom_start().is_some();
+        let is_restored = self.0.lifecycle.custom_start().is_some();
         if is_restored {
             self.record_bootstrap_recovery(&mut client).await;
         }
@@ -74,7 +73,7 @@ impl Postgres {
             match self.0.connector.connect_locally("heartbeat", StatementTimeout::Short).await {
                 Ok(_) => break,
                 Err(error) if roles::is_login_failure(&error) => {
-                    self.0.copy_layout.set(None);
+                    self.0.jobs.copy_layout.set(None);
                     return Err(roles::refused_by_restored_data(&error));
                 }
                 Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
@@ -120,13 +119,14 @@ impl Postgres {
     /// Replaces the temporary rules with the real `pg_hba.conf`, and removes the recovery configuration.
     async fn finish_custom_bootstrap(&self, handle: &JobHandle) -> Result<(), PgError> {
         let logs_to_file = self.captures_recovery_log();
-        self.0.bootstrap.with(|bootstrap| bootstrap.custom = None);
+        self.0.lifecycle.bootstrap.with(|bootstrap| bootstrap.custom = None);
         self.0.conf.with(|conf| conf.recovery.clear());
         self.warn_of_fixed_target();
         let config = self.config();
-        let parameters = self.wanted_parameters(&config, Role::Primary).await?;
+        let parameters = self.0.configurator.wanted_parameters(&config, Role::Primary).await?;
         let own_hba = parameters.contains_key("hba_file");
-        let (written, access) = (parameters.clone(), self.wanted_access(&config, &parameters, Role::Primary));
+        let (written, access) =
+            (parameters.clone(), self.0.configurator.wanted_access(&config, &parameters, Role::Primary));
         self.files(move |config| {
             files::restore_hba(config)?;
             files::remove_recovery(config)?;

@@ -17,9 +17,9 @@ impl Postgres {
     pub(super) async fn abandon_bootstrap(&self, handle: &JobHandle) -> Outcome {
         self.stop(&immediately(None), RunCallback::No, handle).await?;
         let (markers, major) = (self.0.markers.clone(), self.tools().major());
-        let wrote_rules = self.custom_start().is_some();
+        let wrote_rules = self.0.lifecycle.custom_start().is_some();
         // Without a layout the data stays: the bootstrap never began to write, has `keep_data`, or can be continued.
-        let layout = self.0.copy_layout.replace(None);
+        let layout = self.0.jobs.copy_layout.replace(None);
         self.files(move |config| {
             if let Some(layout) = layout.as_ref().filter(|layout| layout.has_other_data()) {
                 return layout.leave_other_data(&markers);
@@ -35,7 +35,7 @@ impl Postgres {
         })
         .await?;
         self.data_is_gone();
-        self.0.bootstrap.set(BootstrapState::default());
+        self.0.lifecycle.bootstrap.set(BootstrapState::default());
         Ok(JobEnd::Done)
     }
 

@@ -57,7 +57,7 @@ pub(crate) fn is_built_in(section: &Document) -> bool {
 impl Postgres {
     /// Only the first call has an effect.
     pub fn set_restore_planner(&self, planner: RestorePlanner) {
-        self.0.restore_planner.get_or_init(|| planner);
+        self.0.jobs.restore_planner.get_or_init(|| planner);
     }
 
     /// `None` after a pause in which `why` has shown the obstacle. To fail instead would end the agent, and the
@@ -65,15 +65,18 @@ impl Postgres {
     pub(super) async fn plan_bootstrap(&self, handle: &JobHandle) -> Result<Option<RepositoryBootstrap>, PgError> {
         let planned = handle.cancel.unless_cancelled(async { Ok(Box::pin(self.try_plan()).await) }).await;
         let obstacle = planned.as_ref().ok().and_then(|planned| planned.as_ref().err()).cloned();
-        let before =
-            self.0.bootstrap.with(|bootstrap| std::mem::replace(&mut bootstrap.stopped_recovery, obstacle.clone()));
+        let before = self
+            .0
+            .lifecycle
+            .bootstrap
+            .with(|bootstrap| std::mem::replace(&mut bootstrap.stopped_recovery, obstacle.clone()));
         let Some(obstacle) = obstacle else { return planned.map(Result::ok) };
         if before.as_ref() != Some(&obstacle) {
             tracing::error!("{}", obstacle.cause);
             tracing::info!("Hint: {}", obstacle.hint);
         }
         if tokio::time::timeout(RETRY, handle.cancel.cancelled()).await.is_ok() {
-            self.0.bootstrap.with(|bootstrap| bootstrap.stopped_recovery = None);
+            self.0.lifecycle.bootstrap.with(|bootstrap| bootstrap.stopped_recovery = None);
             return Err(PgError::Cancelled);
         }
         Ok(None)
@@ -86,7 +89,7 @@ impl Postgres {
                 hint: format!("{hint}; the agent keeps trying"),
             }
         };
-        let planner = self.0.restore_planner.get().ok_or(PgError::Cancelled).map_err(stopped("wait"))?;
+        let planner = self.0.jobs.restore_planner.get().ok_or(PgError::Cancelled).map_err(stopped("wait"))?;
         let planned = planner().await?;
         let (tool, plan, data_dir) = (planned.source.tool(), &planned.plan, self.data_dir());
         let tool = tool.map_err(stopped("correct the configuration"))?;

@@ -50,7 +50,7 @@ impl Postgres {
 
     async fn choose_backup_for(&self, leader: &UpstreamMember) -> Result<RepositoryClone, PgError> {
         let refusal = |why: &str| PgError::Misconfigured(why.to_owned());
-        if self.has_unfinished_restore().await? || self.0.has_unproven_clone.get() {
+        if self.has_unfinished_restore().await? || self.0.histories.has_unproven_clone.get() {
             return Err(refusal("the last restore did not lead to a streaming replica"));
         }
         let layout = options(&self.config().basebackup, Program::BaseBackup(self.major()));
@@ -61,7 +61,7 @@ impl Postgres {
         // The leader is asked second, so that its position is not before the end of the archive.
         let mut replication = self.0.connector.connect_replication_to(&leader.host, leader.port).await?;
         let identity = replication_commands::identify(&mut replication).await?;
-        let history = self.leader_history(&mut replication, identity.timeline, Timeline::FIRST).await?;
+        let history = self.0.histories.leader_history(&mut replication, identity.timeline, Timeline::FIRST).await?;
         let (system, history) =
             identity.system_id.zip(history).ok_or_else(|| refusal("the leader's history is unknown"))?;
         let plan = catalog.plan_clone(system, &history, identity.position).map_err(|why| refusal(&why.to_string()))?;
@@ -107,7 +107,7 @@ impl Postgres {
             fstab::check_mounted(&config.data_dir).and_then(|()| replaces.check(&config.data_dir, &markers))
         })
         .await?;
-        self.0.has_unproven_clone.set(true);
+        self.0.histories.has_unproven_clone.set(true);
         let control = self.control_file().await?;
         self.begin_restore().await?;
         let error = match self.restore_and_replay(&tool, &plan, prepared, handle).await {

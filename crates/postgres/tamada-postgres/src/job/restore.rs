@@ -52,8 +52,8 @@ const NO_CLIENTS: [&str; 3] = ["--hot_standby=off", "--listen_addresses=", "--un
 impl Postgres {
     /// Leaves a read-only server that is paused at the target. After a failure the data stays as it is.
     pub async fn restore_to_target(&self, plan: &RestorePlan, handle: &JobHandle) -> Outcome {
-        let is_done =
-            self.discover().await?.is_some() && self.is_paused_at(plan).await.is_ok_and(|is| is == Some(true));
+        let is_done = self.0.process.discover().await?.is_some()
+            && self.is_paused_at(plan).await.is_ok_and(|is| is == Some(true));
         if !is_done {
             self.restore_and_pause(plan, handle).await?;
         }
@@ -101,8 +101,9 @@ impl Postgres {
             Ok(plan) => plan,
             Err(why) => return Ok(JobEnd::Deferred(format!("not restored yet: {why}"))),
         };
-        let prepared =
-            self.prepare_restore(&plan, self.tablespaces_at(self.resolve_host(upstream).await).await).await?;
+        let prepared = self
+            .prepare_restore(&plan, self.tablespaces_at(self.0.histories.resolve_host(upstream).await).await)
+            .await?;
         if let Some(location) = &prepared.placement.abandoned {
             return Ok(JobEnd::Deferred(format!(
                 "not restored: the tablespace in {location:?} is newer than the backup, and the replay would create it \
@@ -153,7 +154,7 @@ impl Postgres {
         prepared: PreparedRestore,
         handle: &JobHandle,
     ) -> Result<(), PgError> {
-        if self.discover().await?.is_some() {
+        if self.0.process.discover().await?.is_some() {
             self.stop(&immediately(Some(self.config().retry_timeout)), RunCallback::Yes, handle).await?;
         }
         let done = self.restore_until_clean(tool, plan, prepared, handle).await;
@@ -257,7 +258,7 @@ impl Postgres {
         command.arg("-D").arg(self.data_dir()).arg(format!("--config-file={}", self.conf_path().display()));
         command.args(controlled::command_line(&parameters)).args(recovery_log::SERVER_OPTIONS).args(NO_CLIENTS);
         command.args(recovery_options(tool, plan, &self.data_dir(), "shutdown"));
-        let exit = self.run_tool("replaying the archived WAL", command, &handle.cancel, |_| {}).await?;
+        let exit = self.0.waits.run_tool("replaying the archived WAL", command, &handle.cancel, |_| {}).await?;
         let mut log = RecoveryLog { target: Some(plan.target.to_string()), ..RecoveryLog::default() };
         exit.last_lines.iter().for_each(|line| log.read_line(line));
         Ok((log, exit.code))

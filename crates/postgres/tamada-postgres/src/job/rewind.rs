@@ -17,21 +17,20 @@ use tamada_process::{child, pasteable};
 
 use super::stop::RunCallback;
 use super::{JobHandle, Outcome};
-use crate::configure::{files, validate};
+use crate::configure::files;
 use crate::connect::rewind_credentials;
 use crate::divergence::missing_wal;
 use crate::inspect::data_dir::has_backup_label;
 use crate::inspect::trials::REWIND_CALLS;
 use crate::inspect::wal_sample::SegmentPosition;
+use crate::local_wal::CONTROL_TIMEOUT;
 use crate::markers::Marker;
 use crate::options::{Program, options};
-use crate::pgpass;
 use crate::process::pid_file;
 use crate::storage::{self, preserve};
 use crate::supervisor::{conf_path, is_inside};
 use crate::tools::Tool;
-use crate::wal;
-use crate::{PgError, Postgres};
+use crate::{PgError, Postgres, pgpass, wal};
 
 /// pg_rewind copies the source's WAL since the fork, which is at least a few segments.
 const MIN_FREE_MB: u64 = 64;
@@ -72,15 +71,16 @@ impl Postgres {
             let why = format!("cannot rewind from {}: {why}", from.name);
             return Ok(if is_partial { JobEnd::Failed(why) } else { JobEnd::Deferred(why) });
         }
-        if let Err(error) = self.has_unarchived_wal().await {
+        if let Err(error) = self.0.archiver.has_unarchived_wal().await {
             return Ok(JobEnd::Deferred(format!("cannot rewind from {}: {}", from.name, error.with_causes())));
         }
-        match handle.cancel.unless_cancelled(async { Ok(self.differs_before_fork(upstream).await) }).await? {
+        match handle.cancel.unless_cancelled(async { Ok(self.0.histories.differs_before_fork(upstream).await) }).await?
+        {
             Ok(false) => {}
             Ok(true) => return Ok(JobEnd::Deferred(format!("{} has other WAL before the fork", from.name))),
             Err(error) => return Ok(self.classify_failure(&from, upstream, &error.with_causes()).await),
         }
-        if self.discover().await?.is_some() {
+        if self.0.process.discover().await?.is_some() {
             // Keep the server running for read-only clients until the source is usable.
             if let Err(why) = self.check_source(&from, upstream, source_has_checkpointed).await {
                 return Ok(JobEnd::Deferred(format!("cannot rewind from {}: {why}", from.name)));
@@ -131,7 +131,7 @@ impl Postgres {
         history: Lineage,
         handle: &JobHandle,
     ) -> Outcome {
-        let discarded = self.measure_discarded_wal(&history).await;
+        let discarded = self.0.histories.measure_discarded_wal(&history).await;
         if self.has_diverged_since_checkpoint(&history).await? {
             self.crash_recovery(handle).await?;
         }
@@ -147,7 +147,7 @@ impl Postgres {
         }
         self.restore_host_files().await?;
         let done = done?;
-        let segment_size = self.segment_size();
+        let segment_size = self.0.wal.segment_size();
         self.0.data.with(|data| data.control = None);
         if let Err(error) = done {
             return Ok(self.classify_failure(from, upstream, &error.with_causes()).await);
@@ -155,8 +155,8 @@ impl Postgres {
         if let Some(size) = segment_size {
             self.files(move |config| remove_superseded_segments(&config.data_dir, &history, size)).await?;
         }
-        self.forget_standstill();
-        self.report_discarded_wal(discarded);
+        self.0.histories.forget_standstill();
+        self.0.histories.report_discarded_wal(discarded);
         self.erase_rewind_markers().await?;
         if let Err(error) = self.write_wal_record(from, upstream).await {
             tracing::warn!(
@@ -186,7 +186,7 @@ impl Postgres {
     /// Calls the functions that pg_rewind needs on the source. pg_rewind itself first calls the last one when it has
     /// already emptied files, so that a refusal would ruin the data.
     async fn missing_privilege(&self, from: &RewindSource, upstream: &Upstream) -> Option<String> {
-        let (host, port) = self.resolve_host(upstream).await.unwrap_or((from.host.clone(), from.port));
+        let (host, port) = self.0.histories.resolve_host(upstream).await.unwrap_or((from.host.clone(), from.port));
         let error = self.0.connector.connect_to(&host, port).await.ok()?.query(REWIND_CALLS).await.err()?;
         matches!(&error, ClientError::Refused { sqlstate, .. } if sqlstate == INSUFFICIENT_PRIVILEGE)
             .then(|| format!("{} refuses the rewind user: {error}", from.name))
@@ -203,7 +203,7 @@ impl Postgres {
     /// pg_rewind sets the minimum recovery point to the source's insert position. At the start of a WAL page or segment,
     /// that position lies behind the page header, beyond the last record of an idle primary.
     async fn write_wal_record(&self, from: &RewindSource, upstream: &Upstream) -> Result<(), PgError> {
-        let (host, port) = self.resolve_host(upstream).await.unwrap_or((from.host.clone(), from.port));
+        let (host, port) = self.0.histories.resolve_host(upstream).await.unwrap_or((from.host.clone(), from.port));
         let mut client = self.0.connector.connect_to(&host, port).await?;
         // Any role may take a transaction ID, and a transaction that has one writes a commit record.
         client.query("SET synchronous_commit TO local; SELECT pg_catalog.txid_current()").await?;
@@ -211,7 +211,8 @@ impl Postgres {
     }
 
     pub(super) async fn history_of(&self, source: &Upstream) -> Result<Lineage, String> {
-        let (leader, _) = self.leader_position(source, Timeline::FIRST).await.map_err(|error| error.with_causes())?;
+        let (leader, _) =
+            self.0.histories.leader_position(source, Timeline::FIRST).await.map_err(|error| error.with_causes())?;
         leader.history.ok_or_else(|| "its timeline history could not be read".to_owned())
     }
 
@@ -231,7 +232,7 @@ impl Postgres {
     /// exists, but not in a directory that was cloned or rewound and not started since. The recovery would append a
     /// checkpoint to a timeline that this member does not own, perhaps before the fork, where no rewind removes it.
     async fn last_shutdown(&self) -> LastShutdown {
-        self.refresh_control(Deadline::after(CONTROL_TIMEOUT)).await;
+        self.0.wal.refresh_control(Deadline::after(CONTROL_TIMEOUT)).await;
         let state = self.0.data.with(|data| data.control.as_ref().map(|control| control.state));
         let copied = self.files(|config| Ok(has_backup_label(&config.data_dir))).await;
         match state {
@@ -307,7 +308,7 @@ impl Postgres {
     ) -> Result<(), String> {
         let inaccessible = |error: PgError| format!("not accessible or not healthy: {}", error.with_causes());
         let result = async {
-            let (host, port) = self.resolve_host(upstream).await.unwrap_or((from.host.clone(), from.port));
+            let (host, port) = self.0.histories.resolve_host(upstream).await.unwrap_or((from.host.clone(), from.port));
             let mut client = self.0.connector.connect_to(&host, port).await?;
             if client.query_row("SELECT pg_is_in_recovery()").await?.boolean(0) {
                 return Ok(Err("is_in_recovery=true".to_owned()));
@@ -351,7 +352,7 @@ impl Postgres {
             return Err(PgError::Cancelled);
         }
         let was_interrupted = self.write_rewind_markers(lineage).await?;
-        let in_files = self.setting_after_restart("restore_command").await;
+        let in_files = self.0.configurator.setting_after_restart("restore_command").await;
         // The implied command serves only a running standby.
         let in_files = in_files.filter(|command| !command.is_empty() && !missing_wal::is_implied(command));
         let restores_itself = in_files.is_some() && self.can_restore_target_wal();
@@ -365,7 +366,7 @@ impl Postgres {
             if output.ok() {
                 return Ok(Ok(()));
             }
-            if self.return_kept_segment(&output.stderr, MIN_FREE_MB << 20).await {
+            if self.0.archiver.return_kept_segment(&output.stderr, MIN_FREE_MB << 20).await {
                 continue;
             }
             let missing = wal::missing_segment(&output.stderr).or_else(|| wal::missing_segment(&output.stdout));
@@ -418,10 +419,12 @@ impl Postgres {
         let user = options(&config.rewind_options, Program::Rewind);
         user.errors.iter().for_each(|error| tracing::error!("{error}"));
         command.args(user.args);
-        self.run_tool_collecting(command, &handle.cancel, |group| {
-            self.0.markers.record_process_group(Marker::Rewind, group)
-        })
-        .await
+        self.0
+            .waits
+            .run_tool_collecting(command, &handle.cancel, |group| {
+                self.0.markers.record_process_group(Marker::Rewind, group)
+            })
+            .await
     }
 
     /// Whether `--restore-target-wal` works: always from PostgreSQL 15, and before that only with the configuration
@@ -452,13 +455,6 @@ impl Postgres {
                 Ok(false)
             }
         }
-    }
-
-    /// The value that the configuration files give a parameter, whether or not a server runs.
-    pub(crate) async fn setting_after_restart(&self, name: &str) -> Option<String> {
-        let config = self.config();
-        let args = [format!("--config-file={}", conf_path(&config).display())];
-        validate::value_after_restart(self.tools(), &config.data_dir, &args, name).await
     }
 }
 
@@ -506,9 +502,6 @@ fn marker_lines(history: &Lineage) -> Vec<String> {
 
 /// Covers the connection, the queries, and a checkpoint that may have much to write.
 const SOURCE_CHECK_TIMEOUT: Duration = Duration::from_secs(300);
-
-/// pg_controldata reads one small file.
-pub(crate) const CONTROL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Quotes pg_rewind's first error, which is the cause. Before PostgreSQL 15 its level may be `fatal`.
 fn failure(output: &Output) -> PgError {

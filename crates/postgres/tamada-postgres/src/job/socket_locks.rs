@@ -14,7 +14,9 @@ use crate::tools::Tool;
 impl Postgres {
     /// Returns whether a lock file was removed. This runs `postgres -C`, so an ordinary start is first tried without it.
     pub(super) async fn remove_stale_socket_locks(&self) -> bool {
-        let Some(directories) = self.setting_after_restart("unix_socket_directories").await else { return false };
+        let Some(directories) = self.0.configurator.setting_after_restart("unix_socket_directories").await else {
+            return false;
+        };
         let program = self.tools().file_name(Tool::Postgres).to_owned();
         let removed = self.files(move |config| {
             let locks: Vec<_> = directories

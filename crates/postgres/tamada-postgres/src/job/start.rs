@@ -26,7 +26,6 @@ use crate::process::launch::{self, Launch};
 use crate::process::orphans;
 use crate::process::pid_file::{self, PidFile, Status};
 use crate::process::postmaster::Postmaster;
-use crate::state::CustomBootstrap;
 use crate::tools::Tool;
 use crate::{PgError, Postgres, bootstrap_record, roles};
 
@@ -66,8 +65,8 @@ impl Postgres {
     }
 
     pub(super) async fn start(&self, start: Start, handle: &JobHandle) -> Result<Started, PgError> {
-        self.close_connections();
-        if self.discover().await?.is_some() {
+        self.0.connector.close_connections();
+        if self.0.process.discover().await?.is_some() {
             tracing::error!("Cannot start PostgreSQL because one is already running.");
             self.enter_state(State::Starting, handle);
             return Ok(Started::StillStarting);
@@ -94,9 +93,9 @@ impl Postgres {
     ) -> Result<Started, PgError> {
         let parameters = self.prepare(&self.config(), role).await?;
         if !role.is_primary() {
-            self.remove_partial_fork_segments().await?;
-            self.put_histories_aside_for_start().await?;
-            let newest = self.newest_history().await;
+            self.0.histories.remove_partial_fork_segments().await?;
+            self.0.histories.put_histories_aside_for_start().await?;
+            let newest = self.0.wal.newest_history().await;
             self.0.data.with(|data| data.newest_history_at_start = newest);
         }
         let can_be_promoted = self.files(|config| Ok(data_dir::recovery_configured(&config.data_dir))).await?;
@@ -148,15 +147,15 @@ impl Postgres {
 
     /// Writes the configuration files and creates the directories. Returns the parameters for the command line.
     pub(super) async fn prepare(&self, config: &Arc<PostgresConfig>, role: Role) -> Result<Parameters, PgError> {
-        let _config_lock = self.lock_config().await?;
+        let _config_lock = self.0.configurator.lock_config().await?;
         if !role.is_primary() {
             // A standby does not use synchronous replication.
             self.0.conf.with(|conf| conf.sync_names = Some(SyncNames::off()));
         }
-        let mut parameters = self.wanted_parameters(config, role).await?;
+        let mut parameters = self.0.configurator.wanted_parameters(config, role).await?;
         let wanted = parameters.clone();
         if !role.is_primary() {
-            self.refresh_control(Deadline::after(MINUTE)).await;
+            self.0.wal.refresh_control(Deadline::after(MINUTE)).await;
             let major = self.major();
             let control_data = self.0.data.with(|data| data.control.clone());
             if let Some(control_data) = control_data {
@@ -164,16 +163,16 @@ impl Postgres {
                 self.0.conf.with(|conf| conf.pending_restart = pending);
             }
         }
-        let custom = self.custom_start();
+        let custom = self.0.lifecycle.custom_start();
         let recovery = match role.is_primary() {
             true => self.0.conf.with(|conf| conf.recovery.clone()),
-            false => self.recovery_to_write().await.unwrap_or_default(),
+            false => self.0.configurator.recovery_to_write().await.unwrap_or_default(),
         };
         let has_started_before = !self.0.conf.with(|conf| conf.last_good.record.parameters.is_empty());
         if has_started_before && custom.is_none() {
-            self.remember_unmanaged_access(config, role).await;
+            self.0.configurator.remember_unmanaged_access(config, role).await;
         }
-        let access = self.wanted_access(config, &wanted, role);
+        let access = self.0.configurator.wanted_access(config, &wanted, role);
         let mut texts: BTreeMap<_, _> = access.iter().map(|(file, text)| (file.name(), text.clone())).collect();
         texts.insert(CONF, files::render(config, &wanted, &recovery));
         if custom.is_some_and(|custom| custom.without_hot_standby) {
@@ -237,14 +236,14 @@ impl Postgres {
             launch.args.extend(READABLE_OUTPUT.map(str::to_owned));
             launch.stderr = output.writer().ok();
         }
-        launch.stderr = launch.stderr.or_else(|| self.crash_output());
+        launch.stderr = launch.stderr.or_else(|| self.0.stalls.crash_output());
         let program = launch.program.display().to_string();
         let pid = launch::launch(&launch).map_err(|source| PgError::NotRun { tool: program, source })?;
         tracing::info!("postmaster pid={pid}");
         let started = table::stat(pid).and_then(|stat| table::created_at(&stat)).unwrap_or_default();
         let started = tamada_model::Wall::from_micros(started * 1_000_000);
         let postmaster = Postmaster::watch(pid, started, None).map(Arc::new).ok_or_else(|| self.early_exit_error())?;
-        self.set_postmaster(Some(Arc::clone(&postmaster)));
+        self.0.process.set_postmaster(Some(Arc::clone(&postmaster)));
         Ok(postmaster)
     }
 
@@ -279,13 +278,8 @@ impl Postgres {
         })
     }
 
-    /// `None` outside a custom bootstrap.
-    pub(crate) fn custom_start(&self) -> Option<CustomBootstrap> {
-        self.0.bootstrap.with(|bootstrap| bootstrap.custom)
-    }
-
     pub(super) fn captures_recovery_log(&self) -> bool {
-        self.custom_start().is_some_and(|custom| custom.captures_log)
+        self.0.lifecycle.custom_start().is_some_and(|custom| custom.captures_log)
     }
 
     fn early_exit_error(&self) -> PgError {
@@ -305,7 +299,7 @@ impl Postgres {
                 return Ok(Started::Ready);
             }
             // A replica that lacks WAL needs the HA cycle, which can change its upstream or clone it again.
-            if deadline.has_passed() || self.role() == Role::Replica && self.is_out_of_wal() {
+            if deadline.has_passed() || self.role() == Role::Replica && self.0.histories.is_out_of_wal() {
                 return Ok(Started::StillStarting);
             }
             tokio::select! {
@@ -321,9 +315,9 @@ impl Postgres {
 
     async fn pid_file_says_ready(&self, pid: i32) -> bool {
         let data_dir = self.data_dir();
-        let file = self.0.disk.run(MINUTE, move || pid_file::read(&data_dir)).await;
+        let file = self.0.files.disk.run(MINUTE, move || pid_file::read(&data_dir)).await;
         let Some(file) = file.ok().flatten().filter(|file| file.pid == pid) else { return false };
-        self.track_postmaster(Some(&file));
+        self.0.process.track_postmaster(Some(&file));
         file.status == Status::Ready
     }
 
@@ -347,25 +341,25 @@ impl Postgres {
     /// Called when the server accepts connections: runs the pending callback and saves the configuration as known to
     /// work.
     pub(crate) async fn on_started(&self) {
-        self.expect_uptime();
+        self.0.stalls.expect_uptime();
         let (pending, role) = self.0.lifecycle.with(|lifecycle| {
             lifecycle.state = State::Running;
             (lifecycle.pending_callback.take(), lifecycle.role)
         });
         if let Some(callback) = pending {
-            self.fire(callback, role);
+            self.0.callbacks.fire(callback, role);
         }
         self.upgrade().remove_old_external_files();
         self.save_backups().await;
         let launched_with = self.0.conf.with(|conf| conf.launched_with.take());
         if let Some(parameters) = launched_with {
-            self.update_last_good(|record| record.parameters = parameters).await;
+            self.0.configurator.update_last_good(|record| record.parameters = parameters).await;
         }
     }
 
     /// Skips the temporary configuration of a custom bootstrap.
     pub(super) async fn save_backups(&self) {
-        if self.custom_start().is_some() {
+        if self.0.lifecycle.custom_start().is_some() {
             return;
         }
         let saved = self.files(|config| {

@@ -129,12 +129,12 @@ impl Postgres {
 
     async fn changes_since_last_start(&self, role: Role) -> Vec<Change> {
         let config = self.config();
-        let Ok(wanted) = self.wanted_parameters(&config, role).await else { return Vec::new() };
+        let Ok(wanted) = self.0.configurator.wanted_parameters(&config, role).await else { return Vec::new() };
         let good = self.0.conf.with(|conf| conf.last_good.record.clone());
-        let hba = self
-            .wanted_access(&config, &wanted, role)
-            .into_iter()
-            .filter(|(file, text)| *file == AccessFile::Hba && good.access.get(file).is_some_and(|good| good != text));
+        let hba =
+            self.0.configurator.wanted_access(&config, &wanted, role).into_iter().filter(|(file, text)| {
+                *file == AccessFile::Hba && good.access.get(file).is_some_and(|good| good != text)
+            });
         let mut names: Parameters = good.parameters.clone();
         names.extend(wanted.clone());
         let differs = |name: &String| !good.parameters.is_empty() && good.parameters.get(name) != wanted.get(name);
@@ -152,7 +152,8 @@ impl Postgres {
         let is_read_at_start = name.starts_with("ssl")
             || ["log_directory", "log_filename", "dynamic_library_path", "min_wal_size", "max_wal_size"]
                 .contains(&name);
-        (is_read_at_start || self.validator().needs_restart(name)) && !["listen_addresses", "port"].contains(&name)
+        (is_read_at_start || self.tools().validator().needs_restart(name))
+            && !["listen_addresses", "port"].contains(&name)
     }
 
     fn block(&self, changes: Vec<Change>, quote: Option<&str>) {

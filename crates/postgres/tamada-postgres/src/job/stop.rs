@@ -56,7 +56,7 @@ impl Postgres {
         callback: RunCallback,
         handle: &JobHandle,
     ) -> Result<Option<ShutdownPosition>, PgError> {
-        let Some(postmaster) = self.discover().await? else {
+        let Some(postmaster) = self.0.process.discover().await? else {
             tracing::warn!("Postgresql is not running.");
             handle.report(JobProgress::NoClients);
             let position = self.position_after(stop, callback, handle).await;
@@ -75,13 +75,13 @@ impl Postgres {
         if handle.is_planned_stop {
             tokio::time::sleep(ROUTER_NOTICE).await;
         }
-        self.close_connections();
-        self.expect_exit(postmaster.pid);
+        self.0.connector.close_connections();
+        self.0.stalls.expect_exit(postmaster.pid);
         if let Err(error) = self.shut_down(stop, &postmaster, handle).await {
             self.enter_state(State::StopFailed, handle);
             return Err(error);
         }
-        self.set_postmaster(None);
+        self.0.process.set_postmaster(None);
         let position = self.position_after(stop, callback, handle).await;
         self.after_stop(Some(role).filter(|_| callback == RunCallback::Yes), handle);
         Ok(position)
@@ -92,7 +92,7 @@ impl Postgres {
             // The role may have been set to `demoted` during the stop, when the leader lock was released early.
             let role = if self.role() == Role::Demoted { Role::Demoted } else { role };
             self.enter_state(State::Stopped, handle);
-            self.fire(Callback::OnStop, role);
+            self.0.callbacks.fire(Callback::OnStop, role);
         } else if self.state() != State::Restarting {
             self.enter_state(State::Stopped, handle);
         }
@@ -139,7 +139,7 @@ impl Postgres {
             return tracing::error!("before_stop script `{line}` is empty or has an unclosed quote");
         };
         let command = child::with_args(tokio::process::Command::new(program), &args[1..]);
-        match child::run(command, &handle.cancel.watched_by(self, Wait::BeforeStop)).await {
+        match child::run(command, &handle.cancel.watched_by(&self.0.waits, Wait::BeforeStop)).await {
             Ok(code) => tracing::info!("before_stop script `{line}` exited with {code}"),
             Err(error) => tracing::error!("before_stop script `{line}`: {}", chain(&error)),
         }
@@ -169,7 +169,7 @@ impl Postgres {
                 return Ok(());
             }
         }
-        self.kill(postmaster).await;
+        self.0.process.kill(postmaster).await;
         Ok(())
     }
 
@@ -217,7 +217,15 @@ impl Postgres {
     async fn watch_shutdown(&self, stop: &Stop, postmaster: &Postmaster, handle: &JobHandle) -> Infallible {
         let (pid, since) = (postmaster.pid, mono());
         // If the titles cannot be read, clients are assumed to remain.
-        while self.0.disk.samples.run(READ_TIMEOUT, move || sessions::of(pid).next().is_some()).await.unwrap_or(true) {
+        while self
+            .0
+            .files
+            .disk
+            .samples
+            .run(READ_TIMEOUT, move || sessions::of(pid).next().is_some())
+            .await
+            .unwrap_or(true)
+        {
             tokio::time::sleep(poll_interval(since)).await;
         }
         handle.report(JobProgress::NoClients);
@@ -233,7 +241,7 @@ impl Postgres {
         let since = mono();
         loop {
             let data_dir = self.data_dir();
-            let state = self.0.disk.polls.run(READ_TIMEOUT, move || control::read_state(&data_dir)).await;
+            let state = self.0.files.disk.polls.run(READ_TIMEOUT, move || control::read_state(&data_dir)).await;
             if matches!(state, Ok(Ok(ControlState::ShutDown)))
                 && let Some(position) = self.shutdown_position().await
             {
@@ -258,9 +266,9 @@ impl Postgres {
 
     /// Where a cleanly stopped primary's WAL ends.
     async fn shutdown_position(&self) -> Option<ShutdownPosition> {
-        self.refresh_control(Deadline::after(READ_TIMEOUT)).await;
+        self.0.wal.refresh_control(Deadline::after(READ_TIMEOUT)).await;
         let control = self.0.data.with(|data| data.control.clone())?;
-        waldump::shutdown_position(self, &control).await
+        waldump::shutdown_position(&self.0.wal, &control).await
     }
 }
 

@@ -10,13 +10,12 @@
 
 use std::time::Duration;
 
-use tamada_model::{Lineage, State, Timeline, WalPoint};
+use tamada_model::{State, Timeline};
 use tamada_os::clock::Deadline;
 
 use super::JobHandle;
 use super::start::Start;
 use crate::divergence::missing_wal;
-use crate::inspect::history;
 use crate::{PgError, Postgres};
 
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -72,7 +71,7 @@ impl Postgres {
 
     /// A promotion also replays what the archive has, so an operator's `restore_command` must have found nothing.
     async fn may_change_target(&self) -> Result<bool, Undecided> {
-        let row = self.heartbeat_row(RECOVERY).await?;
+        let row = self.0.connector.heartbeat_row(RECOVERY).await?;
         let (follows_latest, command, has_tried_archive) = (row.boolean(0), row.text(1), row.boolean(2));
         let archive_may_have_wal = !(command.is_empty() || missing_wal::is_implied(&command) || has_tried_archive);
         if follows_latest && archive_may_have_wal { Err(Undecided::Archive) } else { Ok(follows_latest) }
@@ -82,43 +81,25 @@ impl Postgres {
     async fn better_target(&self) -> Result<Option<Timeline>, Undecided> {
         let deadline = Deadline::after(CHECK_TIMEOUT);
         let find = async {
-            let newest = self.newest_history().await.ok_or(Undecided::Unreadable("the newest timeline"))?;
+            let newest = self.0.wal.newest_history().await.ok_or(Undecided::Unreadable("the newest timeline"))?;
             // The usual promotion ends here, without a connection or a process.
-            if newest == Timeline::FIRST || self.timeline_fingerprint(newest).await?.is_some() {
+            if newest == Timeline::FIRST || self.0.wal.timeline_fingerprint(newest).await?.is_some() {
                 return Ok(None);
             }
-            let replayed = self.end_of_data(deadline).await.ok_or(Undecided::Unreadable("the replay position"))?;
+            let replayed =
+                self.0.histories.end_of_data(deadline).await.ok_or(Undecided::Unreadable("the replay position"))?;
             let (mut reached, mut target) = (replayed.timeline, replayed.timeline);
-            for later in self.timelines_after(replayed, newest).await {
+            for later in self.0.histories.timelines_after(replayed, newest).await {
                 let (timeline, start) = (later.timeline(), later.last_fork().unwrap_or_default());
                 target = timeline;
-                if self.timeline_fingerprint(timeline).await?.is_some() || self.has_wal_from(timeline, start).await? {
+                if self.0.wal.timeline_fingerprint(timeline).await?.is_some()
+                    || self.0.wal.has_wal_from(timeline, start).await?
+                {
                     reached = timeline;
                 }
             }
             Ok((reached < target).then_some(reached))
         };
         deadline.limit(find).await.unwrap_or(Err(Undecided::Failed(PgError::TimedOut(CHECK_TIMEOUT))))
-    }
-
-    /// Whether the running standby may target a timeline that the leader's history skips, and would target the leader's
-    /// after a restart.
-    pub(crate) async fn may_target_skipped_timeline(&self, replayed: WalPoint, leader: &Lineage) -> bool {
-        let mut later = self.timelines_after(replayed, leader.timeline()).await;
-        let has_leaders_file = later.pop().is_some_and(|last| last.timeline() == leader.timeline());
-        let at_start = self.0.data.with(|data| data.newest_history_at_start);
-        let is_skipped = |timeline: Timeline| Some(timeline) >= at_start && leader.span(timeline).is_none();
-        has_leaders_file && later.iter().map(Lineage::timeline).any(is_skipped)
-    }
-
-    pub(crate) async fn newest_history(&self) -> Option<Timeline> {
-        let recorded = self.0.data.with(|data| data.timeline())?;
-        self.files_quick(move |config| Ok(history::newest(&config.data_dir, recorded))).await.ok()
-    }
-
-    /// The histories up to timeline `last` that continue from this position.
-    async fn timelines_after(&self, position: WalPoint, last: Timeline) -> Vec<Lineage> {
-        let later = self.files_quick(move |config| Ok(history::after(&config.data_dir, position.timeline, last))).await;
-        later.into_iter().flatten().filter(|later| later.passes_through(position)).collect()
     }
 }

@@ -7,10 +7,11 @@ use tamada_model::{Control, ControlState, Lsn, ShutdownPosition, Timeline, WalBy
 use tamada_process::child;
 use tamada_process::child::Output;
 
+use super::WalReader;
+use crate::PgError;
 use crate::inspect::control;
 use crate::inspect::wal_sample::SegmentPosition;
 use crate::tools::Tool;
-use crate::{PgError, Postgres};
 
 /// pg_waldump reads one or two records. If it takes longer, the disk hangs.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -50,31 +51,31 @@ impl Record {
 
 /// The shutdown checkpoint, and the last position to publish: the segment switch just before it if there is one,
 /// otherwise the checkpoint itself. `None` unless pg_control says "shut down".
-pub(crate) async fn shutdown_position(postgres: &Postgres, control: &Control) -> Option<ShutdownPosition> {
+pub(crate) async fn shutdown_position(wal: &WalReader, control: &Control) -> Option<ShutdownPosition> {
     let timeline = control.checkpoint_timeline.filter(|_| control.state == ControlState::ShutDown)?;
     let checkpoint = control.checkpoint;
-    let before = preceding_segment_switch(postgres, timeline, checkpoint).await;
+    let before = preceding_segment_switch(wal, timeline, checkpoint).await;
     Some(ShutdownPosition { timeline, checkpoint, publish: before.unwrap_or(checkpoint) })
 }
 
 /// With archiving PostgreSQL switches to a new segment just before the shutdown checkpoint.
-async fn preceding_segment_switch(postgres: &Postgres, timeline: Timeline, checkpoint: Lsn) -> Option<Lsn> {
-    if postgres.segment_size().is_some_and(|size| checkpoint.bytes() % size != SEGMENT_HEADER) {
+async fn preceding_segment_switch(wal: &WalReader, timeline: Timeline, checkpoint: Lsn) -> Option<Lsn> {
+    if wal.segment_size().is_some_and(|size| checkpoint.bytes() % size != SEGMENT_HEADER) {
         return None;
     }
-    let record = record(postgres, timeline, checkpoint).await?;
+    let record = record(wal, timeline, checkpoint).await?;
     let description = record.description.to_lowercase();
     if record.manager != "XLOG" || !description.starts_with("checkpoint") || !description.ends_with("shutdown") {
         return None;
     }
-    let previous = self::record(postgres, timeline, record.previous?).await?;
+    let previous = self::record(wal, timeline, record.previous?).await?;
     let is_switch = previous.description == "SWITCH" || previous.description == "xlog switch";
     is_switch.then_some(previous.lsn)
 }
 
 /// The first record of a timeline that starts at `start`, if the local WAL has all of it.
-pub(crate) async fn first_record(postgres: &Postgres, timeline: Timeline, start: Lsn) -> Option<Record> {
-    let output = dump(postgres, timeline, start, 1).await.ok()?;
+pub(crate) async fn first_record(wal: &WalReader, timeline: Timeline, start: Lsn) -> Option<Record> {
+    let output = dump(wal, timeline, start, 1).await.ok()?;
     // At a page boundary the record follows the page header.
     let nearby = start..=start + WalBytes::new(SEGMENT_HEADER);
     output.stdout.lines().find_map(parse).filter(|record| nearby.contains(&record.lsn))
@@ -82,29 +83,29 @@ pub(crate) async fn first_record(postgres: &Postgres, timeline: Timeline, start:
 
 /// Whether a complete record exists at the start of `files`. pg_waldump stops at a gap. It is given the end of the
 /// files, or it would wait five seconds for the rest of a partly received record.
-pub(crate) async fn has_record_in(postgres: &Postgres, timeline: Timeline, files: Range<Lsn>) -> Result<bool, PgError> {
-    let output = run(postgres, timeline, files.start, &["-e", &files.end.to_string(), "-n", "1"]).await?;
+pub(crate) async fn has_record_in(wal: &WalReader, timeline: Timeline, files: Range<Lsn>) -> Result<bool, PgError> {
+    let output = run(wal, timeline, files.start, &["-e", &files.end.to_string(), "-n", "1"]).await?;
     Ok(output.stdout.lines().any(|line| parse(line).is_some()))
 }
 
 /// Whether the last record ends exactly at `end`. One that begins before the previous page or in another segment is not
 /// found.
-pub(crate) async fn ends_at(postgres: &Postgres, end: WalPoint) -> bool {
+pub(crate) async fn ends_at(wal: &WalReader, end: WalPoint) -> bool {
     let search = async {
-        let page = postgres.0.data.with(|data| data.control.as_ref().and_then(control::page_size))?;
-        let (segment, last) = (postgres.segment_size()?, end.lsn.bytes().checked_sub(1)?);
+        let page = wal.data.with(|data| data.control.as_ref().and_then(control::page_size))?;
+        let (segment, last) = (wal.segment_size()?, end.lsn.bytes().checked_sub(1)?);
         let from = Lsn::new((last - last % page).saturating_sub(page).max(last - last % segment));
         // pg_waldump waits five seconds for a missing file.
-        postgres.files_from(from).await.ok()?.get(&end.timeline)?;
-        let output = run(postgres, end.timeline, from, &[]).await.ok()?;
+        wal.files_from(from).await.ok()?.get(&end.timeline)?;
+        let output = run(wal, end.timeline, from, &[]).await.ok()?;
         output.stdout.lines().rev().find_map(parse).map(|record| record.aligned_end(page, segment))
     };
     search.await == Some(end.lsn)
 }
 
 /// The record that begins exactly at `lsn`.
-async fn record(postgres: &Postgres, timeline: Timeline, lsn: Lsn) -> Option<Record> {
-    let output = dump(postgres, timeline, lsn, 1).await.ok()?;
+async fn record(wal: &WalReader, timeline: Timeline, lsn: Lsn) -> Option<Record> {
+    let output = dump(wal, timeline, lsn, 1).await.ok()?;
     output.stdout.lines().next().and_then(parse).filter(|record| record.lsn == lsn)
 }
 
@@ -113,11 +114,11 @@ async fn record(postgres: &Postgres, timeline: Timeline, lsn: Lsn) -> Option<Rec
 ///
 /// The end is computed, because pg_waldump's error about the next record names it only if that would begin on the same
 /// page.
-pub(crate) async fn checkpoint_end(postgres: &Postgres, timeline: Timeline, lsn: Lsn) -> Option<Lsn> {
-    let output = dump(postgres, timeline, lsn, 2).await.ok().filter(|output| output.code >= 0)?;
+pub(crate) async fn checkpoint_end(wal: &WalReader, timeline: Timeline, lsn: Lsn) -> Option<Lsn> {
+    let output = dump(wal, timeline, lsn, 2).await.ok().filter(|output| output.code >= 0)?;
     let records: Vec<Record> = output.stdout.lines().filter_map(parse).collect();
-    let page = postgres.0.data.with(|data| data.control.as_ref().and_then(control::page_size));
-    match (records.as_slice(), page.zip(postgres.segment_size())) {
+    let page = wal.data.with(|data| data.control.as_ref().and_then(control::page_size));
+    match (records.as_slice(), page.zip(wal.segment_size())) {
         ([only], Some((page, segment))) if only.lsn == lsn => Some(only.aligned_end(page, segment)),
         _ => {
             tracing::error!("Failed to parse pg_waldump output: stdout={} stderr={}", output.stdout, output.stderr);
@@ -128,9 +129,9 @@ pub(crate) async fn checkpoint_end(postgres: &Postgres, timeline: Timeline, lsn:
 
 /// The number of transactions committed between `from` and the end of the local WAL; `None` if it cannot be read in
 /// time.
-pub(crate) async fn commits(postgres: &Postgres, timeline: Timeline, from: Lsn) -> Option<u64> {
+pub(crate) async fn commits(wal: &WalReader, timeline: Timeline, from: Lsn) -> Option<u64> {
     // pg_waldump always fails at the end of the WAL, so its exit code is ignored.
-    let output = run(postgres, timeline, from, &["--stats=record"]).await.ok()?;
+    let output = run(wal, timeline, from, &["--stats=record"]).await.ok()?;
     commits_in(&output.stdout)
 }
 
@@ -145,15 +146,15 @@ pub fn commits_in(stats: &str) -> Option<u64> {
     stats.lines().filter_map(counted).try_fold(0, u64::checked_add)
 }
 
-async fn dump(postgres: &Postgres, timeline: Timeline, lsn: Lsn, count: u8) -> Result<Output, PgError> {
-    run(postgres, timeline, lsn, &["-n", &count.to_string()]).await
+async fn dump(wal: &WalReader, timeline: Timeline, lsn: Lsn, count: u8) -> Result<Output, PgError> {
+    run(wal, timeline, lsn, &["-n", &count.to_string()]).await
 }
 
-async fn run(postgres: &Postgres, timeline: Timeline, from: Lsn, options: &[&str]) -> Result<Output, PgError> {
-    let (mut command, data_dir) = (child::command(&postgres.tools().path(Tool::PgWaldump)), postgres.data_dir());
+async fn run(wal: &WalReader, timeline: Timeline, from: Lsn, options: &[&str]) -> Result<Output, PgError> {
+    let (mut command, data_dir) = (child::command(&wal.tools.path(Tool::PgWaldump)), wal.files.data_dir());
     command.env("PGDATA", &data_dir).arg("-p").arg(data_dir.join("pg_wal"));
     command.args(["-t", &timeline.to_string(), "-s", &from.to_string()]).args(options);
-    command.args(first_and_last_segment(postgres, timeline, from).await.into_iter().flatten());
+    command.args(first_and_last_segment(wal, timeline, from).await.into_iter().flatten());
     Ok(child::output(command, TIMEOUT).await?)
 }
 
@@ -161,9 +162,9 @@ async fn run(postgres: &Postgres, timeline: Timeline, from: Lsn, options: &[&str
 ///
 /// Unless it is given a file, pg_waldump reads the segment size from whichever segment the directory lists first. It
 /// fails if that one is preallocated and still all zeros, and a cleanly stopped primary would then count as diverged.
-async fn first_and_last_segment(postgres: &Postgres, timeline: Timeline, from: Lsn) -> Option<[String; 2]> {
-    let size = postgres.segment_size()?;
-    let end = *postgres.files_from(from).await.ok()?.get(&timeline)?;
+async fn first_and_last_segment(wal: &WalReader, timeline: Timeline, from: Lsn) -> Option<[String; 2]> {
+    let size = wal.segment_size()?;
+    let end = *wal.files_from(from).await.ok()?.get(&timeline)?;
     Some([SegmentPosition::at(from, size)?, SegmentPosition::before(end, size)?].map(|place| place.file_name(timeline)))
 }
 

@@ -55,12 +55,12 @@ impl PgBackRest {
         percent: &watch::Sender<Option<u8>>,
     ) -> Result<(), PgError> {
         // pgBackRest refuses a primary whose pg_control still has the timeline from before the promotion.
-        cancel.unless_cancelled(primary.checkpoint_after_promote()).await?;
+        cancel.unless_cancelled(primary.0.histories.checkpoint_after_promote()).await?;
         let kind = cancel.unless_cancelled(self.kind_with_own_base(kind)).await?;
         let mut backup = command(&self.tool_for_backup().await?, "backup");
         backup.env("PGOPTIONS", session_settings::options(self.connector.major(), 0));
         backup.arg(format!("--type={kind}")).args(["--no-expire-auto", "--start-fast", "--log-level-console=detail"]);
-        let cancel = cancel.watched_by(primary, Wait::Backup);
+        let cancel = cancel.watched_by(&primary.0.waits, Wait::Backup);
         run_in_background("taking a backup", backup, &cancel, percent).await.map_err(|error| match error {
             // A full backup reads only the manifests of directories that pgBackRest no longer lists as backups.
             PgError::Exited { code, detail, .. }
@@ -105,8 +105,13 @@ impl PgBackRest {
             expire.args(retention.map(|(option, count)| format!("{option}={}", count + useless)));
         }
         expire.arg("--log-level-console=detail");
-        run_in_background("expiring backups", expire, &cancel.watched_by(member, Wait::Backup), &Default::default())
-            .await
+        run_in_background(
+            "expiring backups",
+            expire,
+            &cancel.watched_by(&member.0.waits, Wait::Backup),
+            &Default::default(),
+        )
+        .await
     }
 
     /// The option and its value, which begin the log of a dry run. `help` shows only the first repository's in older

@@ -129,7 +129,7 @@ impl PgBackRest {
         drop(self.connect_once_started().await?);
         let catalog = self.catalog(CatalogDepth::BackupsOnly).await?;
         self.require_own_stanza(catalog.stanza, catalog.system_id)?;
-        if !server.primary_settings().await?.archives {
+        if !server.0.inspector.primary_settings().await?.archives {
             return Err(TrialError::NotArchiving);
         }
         // Only pgBackRest knows all the places where the option can be set. It shows that of the first repository.

@@ -11,8 +11,9 @@ use tamada_model::{ChangedValue, PgVersion};
 use tamada_os::clock::Deadline;
 use tamada_process::{child, pasteable, table};
 
+use super::ServerProcess;
+use crate::setup;
 use crate::tools::{self, Tool};
-use crate::{Postgres, setup};
 
 /// The name under which the restart is pending.
 const PARAMETER: &str = "server_version";
@@ -68,24 +69,24 @@ impl Binary {
     }
 }
 
-impl Postgres {
+impl ServerProcess {
     /// The entry for `pending_restart`, if a restart would run another binary.
     pub(crate) fn outdated_binary(&self) -> Option<(String, ChangedValue)> {
-        let pid = self.postmaster()?.pid;
+        let pid = self.connector.postmaster()?.pid;
         // A server that has answered is past any wrapper's `exec`.
-        let running = self.0.server.with(|server| server.version)?;
+        let running = self.server.with(|server| server.version)?;
         let link = table::executable(pid);
-        let (due, change) = self.0.server.with(|server| {
+        let (due, change) = self.server.with(|server| {
             let binary = &mut server.binary;
             binary.record_link(link);
             (binary.begin_check(), binary.change(running))
         });
         if let Some((link, known)) = due {
-            let postgres = self.clone();
+            let process = self.clone();
             tokio::spawn(async move {
-                let installed = postgres.installed_program(link.as_deref().map(|link| (link, running)), known).await;
-                let is_same_server = postgres.postmaster().is_some_and(|postmaster| postmaster.pid == pid);
-                postgres.0.server.with(|server| {
+                let installed = process.installed_program(link.as_deref().map(|link| (link, running)), known).await;
+                let is_same_server = process.connector.postmaster().is_some_and(|postmaster| postmaster.pid == pid);
+                process.server.with(|server| {
                     if is_same_server && server.binary.link == link {
                         server.binary.installed = installed;
                         server.binary.next_check =
@@ -100,12 +101,12 @@ impl Postgres {
     /// The version of the running server, or else of the one that a start would run. The program is run once for each
     /// file that is installed. If that fails, the last known version stands.
     pub(crate) async fn release(&self) -> Option<PgVersion> {
-        let (running, known) = (self.0.server.with(|server| server.version), self.0.program.get());
+        let (running, known) = (self.server.with(|server| server.version), self.program.get());
         if running.is_some() {
             return running;
         }
         let installed = self.installed_program(None, known).await.or(known);
-        self.0.program.set(installed);
+        self.program.set(installed);
         installed.map(|installed| installed.version)
     }
 
@@ -115,14 +116,14 @@ impl Postgres {
         running: Option<(&Path, PgVersion)>,
         known: Option<Installed>,
     ) -> Option<Installed> {
-        let program = self.tools().path(Tool::Postgres);
+        let program = self.tools.path(Tool::Postgres);
         let line = format!("exec {} --version", pasteable::quote(&program.to_string_lossy()));
         let find = move || {
             let path = tools::locate(&program)?.canonicalize().ok()?;
             let metadata = path.metadata().ok()?;
             Some((path, (metadata.ino(), metadata.ctime(), metadata.ctime_nsec())))
         };
-        let (path, file) = self.0.disk.programs.run(TIMEOUT, find).await.ok()??;
+        let (path, file) = self.files.disk.programs.run(TIMEOUT, find).await.ok()??;
         let running = running.filter(|(link, _)| *link == path).map(|(_, version)| version);
         let version = match running.or(known.filter(|known| known.file == file).map(|known| known.version)) {
             Some(version) => version,

@@ -8,8 +8,8 @@ use tamada_model::Wall;
 use tamada_process::table;
 use tamada_process::watched::ProcessHandle;
 
+use super::ServerProcess;
 use super::pid_file::PidFile;
-use crate::Postgres;
 
 #[derive(Debug)]
 pub(crate) struct Postmaster {
@@ -54,14 +54,14 @@ impl Postmaster {
     }
 }
 
-impl Postgres {
+impl ServerProcess {
     pub fn postmaster_pid(&self) -> Option<u32> {
-        self.postmaster().map(|postmaster| postmaster.pid.cast_unsigned())
+        self.connector.postmaster().map(|postmaster| postmaster.pid.cast_unsigned())
     }
 
-    /// Resolves as soon as [`Postgres::postmaster_pid`] differs from `known`.
+    /// Resolves as soon as [`Self::postmaster_pid`] differs from `known`.
     pub async fn postmaster_other_than(&self, known: Option<u32>) -> Option<u32> {
-        let mut changes = self.0.postmaster.subscribe();
+        let mut changes = self.postmaster.subscribe();
         loop {
             let current = self.postmaster_pid();
             if current != known {

@@ -37,7 +37,7 @@ pub(crate) fn refused_by_restored_data(error: &PgError) -> PgError {
 impl Postgres {
     /// Records that the data has gone back in time. It takes effect with the next start.
     pub async fn mark_restored_roles(&self) -> Result<(), PgError> {
-        let (turn, markers) = (Arc::clone(&self.0.fitting_roles), self.0.markers.clone());
+        let (turn, markers) = (Arc::clone(&self.0.jobs.fitting_roles), self.0.markers.clone());
         let _turn = turn.lock().await;
         self.files(move |config| {
             let written = markers.write(Marker::RestoredRoles);
@@ -65,7 +65,7 @@ impl Postgres {
 
     /// Reads the marker, before a start and when the agent finds a running server.
     pub(crate) async fn load_restored_access(&self) -> Result<Option<RestoredAccess>, PgError> {
-        let (markers, is_bootstrap) = (self.0.markers.clone(), self.custom_start().is_some());
+        let (markers, is_bootstrap) = (self.0.markers.clone(), self.0.lifecycle.custom_start().is_some());
         if is_bootstrap {
             self.mark_restored_roles().await?;
         }
@@ -89,7 +89,7 @@ impl Postgres {
 
     /// On a primary: sets the roles if the data was restored, and ends the temporary access.
     pub(crate) async fn fit_restored_roles(&self) -> Result<(), PgError> {
-        let turn = Arc::clone(&self.0.fitting_roles);
+        let turn = Arc::clone(&self.0.jobs.fitting_roles);
         let _turn = turn.lock().await;
         self.settle_restored_roles(true).await
     }
@@ -99,7 +99,7 @@ impl Postgres {
     pub(crate) fn converge_restored_roles(&self, live: &Live, leader: Option<Timeline>) {
         let follows = live.is_streaming() || live.standby().is_some_and(|it| leader.is_some() && it.timeline == leader);
         let is_primary = live.is_primary();
-        let is_in_transition = self.0.bootstrap.with(|bootstrap| bootstrap.is_running)
+        let is_in_transition = self.0.lifecycle.bootstrap.with(|bootstrap| bootstrap.is_running)
             || self
                 .0
                 .lifecycle
@@ -107,7 +107,7 @@ impl Postgres {
         if !self.has_restored_roles() || is_in_transition || self.is_busy() || !(is_primary || follows) {
             return;
         }
-        let Ok(turn) = Arc::clone(&self.0.fitting_roles).try_lock_owned() else { return };
+        let Ok(turn) = Arc::clone(&self.0.jobs.fitting_roles).try_lock_owned() else { return };
         let postgres = self.clone();
         tokio::spawn(async move {
             if let Err(error) = postgres.settle_restored_roles(is_primary).await {
@@ -131,12 +131,12 @@ impl Postgres {
         if !self.has_restored_roles() {
             return Ok(());
         }
-        let _config_lock = self.lock_config().await?;
-        let parameters = self.wanted_parameters(&self.config(), self.role()).await?;
+        let _config_lock = self.0.configurator.lock_config().await?;
+        let parameters = self.0.configurator.wanted_parameters(&self.config(), self.role()).await?;
         self.files(move |config| access::write(config, &parameters, None)).await?;
-        self.signal_reload().await?;
+        self.0.configurator.signal_reload().await?;
         self.unmark_restored_roles().await?;
-        self.close_connections();
+        self.0.connector.close_connections();
         Ok(())
     }
 }

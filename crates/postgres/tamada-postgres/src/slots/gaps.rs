@@ -12,7 +12,8 @@ use std::{fmt, fs, io};
 
 use tamada_model::{Cluster, LogicalSlot, Lsn, Slot, SlotPlan, SlotServerRole, Status, Timeline, WalPoint};
 
-use crate::{PgError, Postgres};
+use super::Slots;
+use crate::PgError;
 
 /// For each logical slot: its position, where its consumer has asked to resume, and the end of the WAL.
 const POSITIONS: &str = "\
@@ -141,30 +142,30 @@ impl GapWatch {
     }
 }
 
-impl Postgres {
+impl Slots {
     pub(crate) fn record_published_slots(&self, cluster: &Cluster) {
-        let is_own = cluster.leader_name() == Some(&self.config().name);
-        self.0.consumers.with(|consumers| consumers.watch.observe(&cluster.status, is_own));
+        let is_own = cluster.leader_name() == Some(&self.config.get().name);
+        self.consumers.with(|consumers| consumers.watch.observe(&cluster.status, is_own));
     }
 
     /// One round. It sends a query only while a consumer is awaited, and returns whether it has found a gap.
     pub(super) async fn watch_consumers(&self, plan: &SlotPlan, slots: Option<&[Slot]>) -> Result<bool, PgError> {
         if let SlotServerRole::Standby { leader, .. } = &plan.place {
             // The consumers return to that leader.
-            self.0.consumers.with(|consumers| consumers.record.awaited.retain(|_, _| leader.is_none()));
+            self.consumers.with(|consumers| consumers.record.awaited.retain(|_, _| leader.is_none()));
             return Ok(false);
         }
         if let Some(slots) = slots {
             self.begin_watch(plan, slots);
         }
-        if self.0.consumers.with(|consumers| consumers.record.awaited.is_empty()) {
+        if self.consumers.with(|consumers| consumers.record.awaited.is_empty()) {
             return Ok(false);
         }
-        let Some(postmaster) = self.postmaster() else { return Ok(false) };
-        let mut turn = self.heartbeat(postmaster.pid).await?;
+        let Some(postmaster) = self.connector.postmaster() else { return Ok(false) };
+        let mut turn = self.connector.heartbeat(postmaster.pid).await?;
         let rows = turn.client.query(POSITIONS).await?.concat();
         turn.keep();
-        self.0.consumers.with(|consumers| {
+        self.consumers.with(|consumers| {
             let watch = &mut consumers.watch;
             let known = watch.gaps.len();
             consumers.record.awaited.retain(|name, start| {
@@ -182,11 +183,11 @@ impl Postgres {
     }
 
     fn begin_watch(&self, plan: &SlotPlan, slots: &[Slot]) {
-        if !self.0.consumers.with(|consumers| consumers.watch.was_standby) {
+        if !self.consumers.with(|consumers| consumers.watch.was_standby) {
             return;
         }
-        let Some(history) = self.0.server.with(|server| server.history.clone()) else { return };
-        self.0.consumers.with(|consumers| {
+        let Some(history) = self.server.with(|server| server.history.clone()) else { return };
+        self.consumers.with(|consumers| {
             for (name, start) in consumers.watch.begin(slots, &plan.logical, history.switch_points()) {
                 consumers.record.awaited.entry(name).or_insert(start);
             }
@@ -196,7 +197,7 @@ impl Postgres {
     /// For a slot that the agent has created, and that may have had a consumer before.
     pub(super) fn watch_new_slot(&self, name: &str, begins: Lsn) {
         let start = Start::Created(begins);
-        self.0.consumers.with(|consumers| match consumers.watch.lost.remove(name) {
+        self.consumers.with(|consumers| match consumers.watch.lost.remove(name) {
             // A consumer that relies on the slot's position would never show its own.
             Some(known) if start.is_missed_from(known) => consumers.watch.report(name, start, known),
             Some(_) | None => drop(consumers.record.awaited.insert(name.to_owned(), start)),
@@ -205,7 +206,7 @@ impl Postgres {
 
     /// The gaps that were found since the last call.
     pub fn take_slot_gaps(&self) -> Vec<SlotGap> {
-        self.0.consumers.with(|consumers| std::mem::take(&mut consumers.watch.gaps))
+        self.consumers.with(|consumers| std::mem::take(&mut consumers.watch.gaps))
     }
 
     /// `None` if the slot does not exist.
@@ -214,7 +215,7 @@ impl Postgres {
     /// The slots' directory cannot be read.
     pub async fn slot_identity(&self, name: &str) -> Result<Option<SlotIdentity>, PgError> {
         let name = name.to_owned();
-        let read = self.files_quick(move |config| {
+        let read = self.files.run_quick(move |config| {
             let slots = config.data_dir.join("pg_replslot");
             match fs::metadata(slots.join(name)) {
                 Ok(slot) => Ok(Some(SlotIdentity(slot.ino(), slot.created().ok()))),

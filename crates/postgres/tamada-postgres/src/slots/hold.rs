@@ -12,9 +12,9 @@ use tamada_model::{Live, PgMajor, Slot, SlotPlan};
 use tamada_os::clock::Deadline;
 use tamada_pg_client::Client;
 
-use super::is_table_copy;
+use super::{Slots, is_table_copy};
+use crate::PgError;
 use crate::connect::StatementTimeout;
-use crate::{PgError, Postgres};
 
 /// Each attempt may disconnect the consumer.
 const RETRY: Duration = Duration::from_secs(300);
@@ -22,9 +22,9 @@ const TIMEOUT: Duration = Duration::from_secs(4);
 /// Long enough for the command to be waiting for the slot, so that it comes before a consumer that reconnects at once.
 const DISCONNECT_INTERVAL: Duration = Duration::from_millis(200);
 
-impl Postgres {
+impl Slots {
     pub(super) fn sets_failover(&self, plan: &SlotPlan) -> bool {
-        self.holds_consumers() && !plan.defers_failover_flag
+        self.configurator.holds_consumers() && !plan.defers_failover_flag
     }
 
     /// Sets `failover` on a primary's slot that was made without it, or that `ALTER SUBSCRIPTION` has reset.
@@ -39,7 +39,7 @@ impl Postgres {
         match self.set_failover(name).await {
             Ok(()) => {
                 // With the old list, the next round would wait for the slot again, which its consumer has taken back.
-                self.0.server.with(|server| server.slots = None);
+                self.server.with(|server| server.slots = None);
                 tracing::info!("the consumer of the logical slot {name} now waits for the standbys");
             }
             Err(error) => {
@@ -55,8 +55,8 @@ impl Postgres {
 
     async fn set_failover(&self, name: &str) -> Result<(), PgError> {
         let command = format!("ALTER_REPLICATION_SLOT {} (FAILOVER true)", escape_identifier(name));
-        let mut replication = self.0.connector.connect_replication_locally().await?;
-        let mut session = self.0.connector.connect_locally("slots", StatementTimeout::Short).await?;
+        let mut replication = self.connector.connect_replication_locally().await?;
+        let mut session = self.connector.connect_locally("slots", StatementTimeout::Short).await?;
         let altered = tokio::select! {
             altered = replication.query(&command) => altered.map(drop).map_err(PgError::from),
             Err(error) = disconnect_consumer(&mut session, name) => Err(error),
@@ -65,10 +65,11 @@ impl Postgres {
         if altered.is_err() {
             // A replication command has no timeout, and would keep its walsender until the slot is free.
             let command = escape_literal(&command);
-            self.heartbeat_row(&format!(
-                "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE query = {command}"
-            ))
-            .await?;
+            self.connector
+                .heartbeat_row(&format!(
+                    "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE query = {command}"
+                ))
+                .await?;
         }
         altered
     }
@@ -76,13 +77,14 @@ impl Postgres {
     /// A slot that has left `slots` stays in the record until it is gone. It would otherwise pass for a failover slot that
     /// the user has made, and retain WAL forever.
     pub(super) fn record_permanent_slots(&self, plan: &SlotPlan) {
-        let are_ours = self.major() >= PgMajor::of(17) && (self.holds_consumers() || !self.has_native_slot_sync());
-        let slots = self.0.server.with(|server| server.slots.clone());
+        let are_ours = self.connector.major() >= PgMajor::of(17)
+            && (self.configurator.holds_consumers() || !self.has_native_slot_sync());
+        let slots = self.server.with(|server| server.slots.clone());
         let exists = |name: &String| {
             plan.failover_slots.contains(name)
                 || slots.as_ref().is_none_or(|slots| slots.iter().any(|slot| slot.name == *name))
         };
-        self.0.consumers.with(|consumers| {
+        self.consumers.with(|consumers| {
             let permanent = &mut consumers.record.permanent;
             permanent.retain(|name| exists(name) && !plan.logical.iter().any(|slot| slot.name == *name));
             permanent.extend(plan.logical.iter().filter(|_| are_ours).map(|slot| slot.name.clone()));
@@ -91,7 +93,7 @@ impl Postgres {
 
     pub(super) fn mark_permanent(&self, slots: &mut [Slot], is_primary: bool) {
         let are_ours = is_primary || !self.has_native_slot_sync();
-        self.0.consumers.with(|consumers| {
+        self.consumers.with(|consumers| {
             for slot in slots {
                 slot.permanent = are_ours && slot.failover && consumers.record.permanent.contains(&slot.name);
             }
@@ -104,7 +106,7 @@ impl Postgres {
         self.mark_lost(&mut live.slots);
         self.mark_permanent(&mut live.slots, is_primary);
         live.failover_slots.retain(|name| !live.slots.iter().any(|slot| slot.permanent && slot.name == *name));
-        self.0.consumers.with(|consumers| {
+        self.consumers.with(|consumers| {
             consumers.watch.was_standby |= !is_primary;
             consumers.native.has_synced_slot = match is_primary {
                 true => live.slots.iter().any(|slot| slot.synced),

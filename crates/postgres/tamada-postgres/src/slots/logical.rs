@@ -12,10 +12,11 @@ use tamada_model::{
 };
 use tamada_pg_client::{Client, ClientError};
 
+use super::Slots;
 use super::slot_files::{self, has_wal};
+use crate::PgError;
 use crate::connect::StatementTimeout;
 use crate::inspect::monitor;
-use crate::{PgError, Postgres};
 
 /// "undefined_file": WAL is gone. "object_not_in_prerequisite_state": the slot was invalidated.
 const UNUSABLE_SLOT: [&str; 2] = ["58P01", "55000"];
@@ -27,11 +28,11 @@ const LONG_TIMEOUT: &str = "SET statement_timeout = '10min'; SET lock_timeout = 
 /// 1 GB of WAL.
 const STEP: u64 = 1 << 30;
 
-impl Postgres {
+impl Slots {
     /// One round of work on the permanent logical slots. Returns whether the HA cycle has new work: a created slot to
     /// publish, a gap to report, or a slot to copy.
     pub async fn sync_logical_slots(&self, plan: &SlotPlan) -> Result<bool, PgError> {
-        let existing = self.0.server.with(|server| server.slots.clone());
+        let existing = self.server.with(|server| server.slots.clone());
         self.read_slot_record().await;
         let found_gap = self.watch_consumers(plan, existing.as_deref()).await?;
         self.end_abandoned_slot_sync().await?;
@@ -143,13 +144,13 @@ impl Postgres {
             }
             Err(error) => return Err(error),
         };
-        self.0.server.with(|server| server.slots = None);
+        self.server.with(|server| server.slots = None);
         Ok(created)
     }
 
     async fn long_session(&self, database: &str) -> Result<Client, PgError> {
         let mut client =
-            self.0.connector.connect_to_database("slots", StatementTimeout::Unlimited, Some(database)).await?;
+            self.connector.connect_to_database("slots", StatementTimeout::Unlimited, Some(database)).await?;
         client.query(LONG_TIMEOUT).await?;
         Ok(client)
     }
@@ -171,7 +172,7 @@ impl Postgres {
         let pid = client.query_row("SELECT pg_backend_pid()").await?.number(0);
         for to in steps(at, known) {
             // The running job may be a promotion.
-            if self.is_busy() {
+            if self.lifecycle.is_busy() {
                 return Ok(());
             }
             self.slot_copies(|copies| copies.advancing_backend = pid);
@@ -212,7 +213,7 @@ impl Postgres {
         feedback_slot: Option<&str>,
     ) -> Result<(), PgError> {
         let Some(leaders) = self.slots_of(leader).await? else { return Ok(()) };
-        let mut client = self.0.connector.connect_locally("slots", StatementTimeout::Short).await?;
+        let mut client = self.connector.connect_locally("slots", StatementTimeout::Short).await?;
         let mut here = monitor::slots(&mut client).await?;
         self.mark_lost(&mut here);
         let replayed = client.query_row("SELECT pg_last_wal_replay_lsn()").await?.lsn(0).unwrap_or_default();
@@ -222,7 +223,7 @@ impl Postgres {
             !is_here(&here, slot) && find(&leaders, &slot.name).is_some_and(|theirs| theirs.synced)
         };
         let leader_has_synced_slot = plan.logical.iter().any(needs_native_sync);
-        self.0.consumers.with(|consumers| consumers.native.leader_has_synced_slot = leader_has_synced_slot);
+        self.consumers.with(|consumers| consumers.native.leader_has_synced_slot = leader_has_synced_slot);
         for slot in &plan.logical {
             let ours = find(&here, &slot.name).filter(|ours| !ours.is_lost());
             let usable = ours.filter(|_| !self.slot_copies(|copies| copies.is_unusable(&slot.name)));
@@ -237,7 +238,7 @@ impl Postgres {
                 (Some(ours), Some(theirs)) => {
                     let is_proven = self.slot_copies(|copies| copies.proofs.compare(ours, theirs, feedback, replayed));
                     if is_proven {
-                        log_proof(&ours.name, theirs.failover && self.holds_consumers());
+                        log_proof(&ours.name, theirs.failover && self.configurator.holds_consumers());
                     }
                 }
                 (None, Some(theirs)) => {
@@ -257,7 +258,7 @@ impl Postgres {
 
     /// `None` if the leader is not a primary, so that there is nothing to compare with.
     async fn slots_of(&self, leader: &UpstreamMember) -> Result<Option<Vec<Slot>>, PgError> {
-        let mut client = self.0.connector.connect_to(&leader.host, leader.port).await?;
+        let mut client = self.connector.connect_to(&leader.host, leader.port).await?;
         let is_primary = client.query_row("SELECT pg_is_in_recovery()").await?.get(0) == Some("f");
         Ok(if is_primary { Some(monitor::slots(&mut client).await?) } else { None })
     }
@@ -309,9 +310,9 @@ impl Postgres {
         if let Some(why) = self.start_obstacle([slot.name.clone()]).await? {
             return Ok(Some(why));
         }
-        let segment_size = self.segment_size();
-        let data_dir = self.data_dir();
-        let is_here = self.files_quick(move |_| Ok(has_wal(&data_dir, needed, segment_size))).await?;
+        let segment_size = self.wal.segment_size();
+        let data_dir = self.files.data_dir();
+        let is_here = self.files.run_quick(move |_| Ok(has_wal(&data_dir, needed, segment_size))).await?;
         Ok((!is_here).then(|| {
             format!("the slot needs WAL from {needed}, which this member no longer has; waiting for it to advance")
         }))
@@ -322,12 +323,12 @@ impl Postgres {
         &self,
         more: impl IntoIterator<Item = String>,
     ) -> Result<Option<String>, PgError> {
-        let data_dir = self.data_dir();
+        let data_dir = self.files.data_dir();
         let listed =
             move |_: &_| slot_files::names(&data_dir).map_err(PgError::file("listing the slots in", &data_dir));
-        let mut slots = self.files_quick(listed).await?;
+        let mut slots = self.files.run_quick(listed).await?;
         slots.extend(more);
-        let value = |name: &str| self.0.conf.with(|conf| conf.parameters.get(name).cloned()).unwrap_or_default();
+        let value = |name: &str| self.conf.with(|conf| conf.parameters.get(name).cloned()).unwrap_or_default();
         if value("wal_level") != "logical" {
             return Ok(Some("wal_level is not logical".to_owned()));
         }

@@ -3,10 +3,10 @@
 //! It costs each standby a process, a connection to the primary and `hot_standby_feedback`, so the agent turns it on
 //! only for a slot that the agent cannot copy. PostgreSQL then copies every slot with `failover`, permanent ones too.
 
-use tamada_model::{SlotPlan, units};
+use tamada_model::SlotPlan;
 
-use crate::configure::standby_slots::SLOT_SYNC;
-use crate::{PgError, Postgres};
+use super::Slots;
+use crate::PgError;
 
 const TERMINATE_WORKER: &str = "SELECT pg_catalog.pg_terminate_backend(pid) FROM pg_catalog.pg_stat_activity \
      WHERE backend_type = 'slotsync worker'";
@@ -15,8 +15,6 @@ const IS_ABANDONED: &str = "wait_event LIKE 'Libpq%' \
 
 #[derive(Default)]
 pub(crate) struct NativeSync {
-    /// Whether the last slot plan needs it. `None` before the first plan; the value in the file applies meanwhile.
-    pub(super) decided: Option<bool>,
     /// As in the last slot plan.
     is_indirect: bool,
     /// PostgreSQL has made one of the local slots.
@@ -27,11 +25,12 @@ pub(crate) struct NativeSync {
     checked_conninfo: Option<String>,
 }
 
-impl Postgres {
+impl Slots {
     /// Once on, it stays on while one of its copies exists, because nothing else can advance or drop that.
     pub(super) fn needs_native_sync(&self, plan: &SlotPlan) -> bool {
-        let (may_start, is_on) = (self.holds_consumers() && !plan.is_indirect, self.derives_native_sync());
-        self.0.consumers.with(|consumers| {
+        let (may_start, is_on) =
+            (self.configurator.holds_consumers() && !plan.is_indirect, self.configurator.derives_native_sync());
+        self.consumers.with(|consumers| {
             let native = &mut consumers.native;
             native.is_indirect = plan.is_indirect;
             let is_needed = plan.failover_slots.iter().any(|name| !consumers.record.permanent.contains(name))
@@ -40,25 +39,15 @@ impl Postgres {
         })
     }
 
-    /// Whether `sync_replication_slots` is on unless it is configured.
-    pub(crate) fn derives_native_sync(&self) -> bool {
-        let decided = self.0.consumers.with(|consumers| consumers.native.decided);
-        decided.unwrap_or_else(|| self.is_slot_sync_written())
-    }
-
     /// Whether PostgreSQL copies the leader's failover slots to this member.
     pub(crate) fn has_native_slot_sync(&self) -> bool {
-        self.is_slot_sync_written() && !self.0.consumers.with(|consumers| consumers.native.is_indirect)
-    }
-
-    fn is_slot_sync_written(&self) -> bool {
-        self.0.conf.with(|conf| conf.parameters.get(SLOT_SYNC).is_some_and(|value| units::boolean(value) == Some(true)))
+        self.configurator.is_slot_sync_written() && !self.consumers.with(|consumers| consumers.native.is_indirect)
     }
 
     /// For a promotion that waits for the worker. Before PostgreSQL 17.10 and 18.4, a worker that awaits the response of a
     /// lost primary does not notice the request to stop. It cannot be ended beforehand: the postmaster would restart it.
     pub(crate) async fn terminate_slot_sync(&self) {
-        if let Err(error) = self.heartbeat_row(TERMINATE_WORKER).await {
+        if let Err(error) = self.connector.heartbeat_row(TERMINATE_WORKER).await {
             tracing::debug!("cannot terminate the slot sync worker: {}", error.with_causes());
         }
     }
@@ -67,13 +56,13 @@ impl Postgres {
     /// nothing until TCP gives up.
     pub(super) async fn end_abandoned_slot_sync(&self) -> Result<(), PgError> {
         let receiver =
-            self.0.server.with(|server| server.receiver.clone()).filter(|receiver| receiver.status == "streaming");
+            self.server.with(|server| server.receiver.clone()).filter(|receiver| receiver.status == "streaming");
         let Some(receiver) = receiver.filter(|_| self.has_native_slot_sync()) else { return Ok(()) };
-        let checked = self.0.consumers.with(|consumers| consumers.native.checked_conninfo.clone());
+        let checked = self.consumers.with(|consumers| consumers.native.checked_conninfo.clone());
         if checked.is_some_and(|checked| checked != receiver.conninfo) {
-            self.heartbeat_row(&format!("{TERMINATE_WORKER} AND {IS_ABANDONED}")).await?;
+            self.connector.heartbeat_row(&format!("{TERMINATE_WORKER} AND {IS_ABANDONED}")).await?;
         }
-        self.0.consumers.with(|consumers| consumers.native.checked_conninfo = Some(receiver.conninfo));
+        self.consumers.with(|consumers| consumers.native.checked_conninfo = Some(receiver.conninfo));
         Ok(())
     }
 }

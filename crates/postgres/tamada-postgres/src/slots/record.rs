@@ -7,9 +7,10 @@ use std::{fs, io};
 use serde_json::{Map, Value, json};
 use tamada_model::Lsn;
 
+use super::Slots;
 use super::gaps::Start;
+use crate::PgError;
 use crate::configure::files;
-use crate::{PgError, Postgres};
 
 const FILE: &str = "tamada.slots.json";
 
@@ -45,16 +46,16 @@ impl SlotRecord {
     }
 }
 
-impl Postgres {
+impl Slots {
     /// Adds what an earlier agent has recorded. Does nothing after the first success.
     pub(super) async fn read_slot_record(&self) {
-        if self.0.consumers.with(|consumers| consumers.has_read_record) {
+        if self.consumers.with(|consumers| consumers.has_read_record) {
             return;
         }
-        let read = self.files_quick(|config| Ok(fs::read(config.data_dir.join(FILE)).unwrap_or_default()));
+        let read = self.files.run_quick(|config| Ok(fs::read(config.data_dir.join(FILE)).unwrap_or_default()));
         let Ok(bytes) = read.await else { return };
         let mut stored = SlotRecord::parse(&bytes);
-        self.0.consumers.with(|consumers| {
+        self.consumers.with(|consumers| {
             if !std::mem::replace(&mut consumers.has_read_record, true) {
                 stored.permanent.append(&mut consumers.record.permanent);
                 stored.awaited.append(&mut consumers.record.awaited);
@@ -66,14 +67,14 @@ impl Postgres {
     /// A record that cannot be saved still serves this agent, and the next round tries again.
     pub(super) async fn save_slot_record(&self) {
         // A job may be replacing the data directory.
-        if self.is_busy() || self.postmaster().is_none() {
+        if self.lifecycle.is_busy() || self.connector.postmaster().is_none() {
             return;
         }
         let saved = self.slot_copies(|copies| copies.saved_record.clone());
-        let record = self.0.consumers.with(|consumers| consumers.has_read_record.then(|| consumers.record.clone()));
+        let record = self.consumers.with(|consumers| consumers.has_read_record.then(|| consumers.record.clone()));
         let Some(record) = record.filter(|record| saved.as_ref() != Some(record)) else { return };
         let text = (record != SlotRecord::default()).then(|| record.text());
-        let saved = self.files_quick(move |config| {
+        let saved = self.files.run_quick(move |config| {
             let path = config.data_dir.join(FILE);
             match text {
                 Some(text) => files::write(config, &path, &text),

@@ -4,12 +4,13 @@ use postgres_protocol::escape::escape_literal;
 use tamada_model::{PermanentSlot, PostgresConfig, Role, Settings, Slot};
 use tamada_pg_client::Client;
 
+use super::Slots;
+use crate::PgError;
 use crate::configure::trial::{Applied, parameters};
 use crate::connect::StatementTimeout;
 use crate::inspect::monitor;
-use crate::{PgError, Postgres};
 
-impl Postgres {
+impl Slots {
     /// Why slots that are new in `proposed` could not be created with `config`, even after a restart.
     pub async fn try_slots(
         &self,
@@ -21,7 +22,7 @@ impl Postgres {
         new.retain(|slot| !known.contains(slot));
         let mut objections = Vec::new();
         if !new.is_empty() {
-            let mut client = self.0.connector.connect_locally("trial", StatementTimeout::Short).await?;
+            let mut client = self.connector.connect_locally("trial", StatementTimeout::Short).await?;
             for (name, slot) in &new {
                 objections.extend(self.slot_obstacle(&mut client, name, slot, config).await?);
             }
@@ -35,16 +36,16 @@ impl Postgres {
         if missing.is_empty() {
             return Ok(awaited);
         }
-        let mut client = self.0.connector.connect_locally("trial", StatementTimeout::Short).await?;
+        let mut client = self.connector.connect_locally("trial", StatementTimeout::Short).await?;
         let existing = monitor::slots(&mut client).await?;
         missing.retain(|(name, wanted)| !existing.iter().any(|slot| slot.name == *name && is_ready(slot, wanted)));
         let limit = client.query_row("SHOW max_replication_slots").await?.number::<usize>(0);
         let is_full = limit.is_some_and(|limit| existing.len() >= limit);
-        let refused = self.0.server.with(|server| server.slot_copies.refused.clone());
+        let refused = self.server.with(|server| server.slot_copies.refused.clone());
         let is_pending = |parameter: &str| applied.pending_restart.iter().any(|name| name == parameter);
         for (name, slot) in &missing {
             let is_logical = matches!(slot, PermanentSlot::Logical { .. });
-            if let Some(obstacle) = self.slot_obstacle(&mut client, name, slot, &self.config()).await? {
+            if let Some(obstacle) = self.slot_obstacle(&mut client, name, slot, &self.config.get()).await? {
                 applied.problems.push(obstacle);
             } else if is_logical && is_pending("wal_level") || is_full && is_pending("max_replication_slots") {
                 applied.warnings.push(format!("the slot {name} is created after the pending restart"));
@@ -67,12 +68,12 @@ impl Postgres {
 
     /// A replica has none.
     fn slots_as_leader(&self, settings: &Settings) -> Vec<(String, PermanentSlot)> {
-        let kind = match self.role() {
+        let kind = match self.lifecycle.role() {
             Role::Primary | Role::Promoted => "primary",
             Role::StandbyLeader => "standby",
             Role::Replica | Role::Demoted | Role::Uninitialized => return Vec::new(),
         };
-        let own = self.config().name.slot_name();
+        let own = self.config.get().name.slot_name();
         let is_wanted = |(name, slot): &(String, PermanentSlot)| match slot {
             PermanentSlot::Physical { cluster_type } => {
                 *name != own && cluster_type.as_deref().is_none_or(|only| only == kind)
@@ -103,7 +104,7 @@ impl Postgres {
         parameters.insert(LIBRARY.to_owned(), plugin.clone());
         let need = if !row.boolean(0) {
             format!("the database \"{database}\", which does not exist")
-        } else if self.missing_libraries(&parameters).await.contains_key(LIBRARY) {
+        } else if self.configurator.missing_libraries(&parameters).await.contains_key(LIBRARY) {
             format!("the plugin \"{plugin}\", which is not installed")
         } else if row.boolean(1)
             || parameters.get("wal_level").is_some_and(|level| level.eq_ignore_ascii_case("logical"))

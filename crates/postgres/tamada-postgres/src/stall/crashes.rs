@@ -8,7 +8,7 @@ use std::time::Duration;
 use tamada_model::{Awaited, CRASH_LOOP, ControlState, Mono, Overdue, Probe};
 use tamada_os::clock::mono;
 
-use crate::Postgres;
+use super::Stalls;
 use crate::job::start_failure::{CapturedOutput, last_crash};
 
 /// A server that has answered for this long serves its clients, and is not stalled.
@@ -88,14 +88,14 @@ impl Crashes {
     }
 }
 
-impl Postgres {
+impl Stalls {
     pub(super) fn crashes<T>(&self, access: impl FnOnce(&mut Crashes) -> T + std::panic::RefUnwindSafe) -> T {
-        self.0.data.with(|data| access(&mut data.crashes))
+        self.data.with(|data| access(&mut data.crashes))
     }
 
     /// From now on, the exit of the running postmaster is a crash.
     pub(crate) fn expect_uptime(&self) {
-        let running = self.postmaster().map(|postmaster| postmaster.pid);
+        let running = self.connector.postmaster().map(|postmaster| postmaster.pid);
         self.crashes(|crashes| crashes.postmaster = running.or(crashes.postmaster));
     }
 
@@ -123,9 +123,9 @@ impl Postgres {
 
     /// `is_down`: this probe has found no postmaster, and has read `pg_control` since.
     pub(super) async fn count_crashes(&self, probe: &Probe, is_down: bool) {
-        let state = self.0.data.with(|data| data.control.as_ref().map(|control| control.state));
+        let state = self.data.with(|data| data.control.as_ref().map(|control| control.state));
         let is_clean = matches!(state, Some(ControlState::ShutDown | ControlState::ShutDownInRecovery));
-        let has_reset = self.0.stall.has_reset.swap(false, Ordering::Relaxed);
+        let has_reset = self.checks.has_reset.swap(false, Ordering::Relaxed);
         if probe.live().is_some() {
             self.expect_uptime();
         }
@@ -142,8 +142,8 @@ impl Postgres {
             (has_crashed || is_waiting, crashes.output.clone())
         });
         if looks_for_cause {
-            let data_dir = self.data_dir();
-            let read = self.0.disk.samples.run(READ_TIMEOUT, move || last_crash(&data_dir, output.as_deref()));
+            let data_dir = self.files.data_dir();
+            let read = self.files.disk.samples.run(READ_TIMEOUT, move || last_crash(&data_dir, output.as_deref()));
             if let Ok(Some(cause)) = read.await {
                 self.crashes(|crashes| crashes.cause = Some(cause));
             }

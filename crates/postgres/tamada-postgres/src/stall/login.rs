@@ -13,12 +13,15 @@ use tamada_process::pasteable;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use super::Stalls;
 use super::backends::{PendingLogins, Sleeper};
+use crate::PgError;
 use crate::configure::libraries::names;
-use crate::connect::StatementTimeout;
+use crate::connect::{Connector, StatementTimeout};
+use crate::disk::Disk;
 use crate::guarded::Guarded;
 use crate::process::postmaster::Postmaster;
-use crate::{PgError, Postgres};
+use crate::state::DataState;
 
 /// A login costs milliseconds with SCRAM and TLS, and lines in the server's log.
 const INTERVAL: Duration = Duration::from_secs(15);
@@ -109,6 +112,15 @@ impl Logins {
         (!waited.is_zero()).then_some(Overdue { awaited, waited })
     }
 
+    pub(crate) fn check_is_useful(&self) -> Result<(), PgError> {
+        match (self.overdue(), self.is_queued) {
+            (Some(Overdue { awaited: Awaited::Login { preload: Some(_), .. }, .. }), _) => Ok(()),
+            (Some(check), _) => Err(PgError::Stalled(check.awaited.to_string())),
+            (None, true) => Err(PgError::Stalled("logins wait for a lock".to_owned())),
+            (None, false) => Ok(()),
+        }
+    }
+
     pub(super) fn passed_at(&self) -> Option<Mono> {
         self.passed_at
     }
@@ -118,29 +130,15 @@ impl Logins {
     }
 }
 
-impl Postgres {
-    /// Fails while another login would only add a waiting backend, or a line to the server's log.
-    pub(crate) fn check_login_is_useful(&self) -> Result<(), PgError> {
-        match self.logins().with(|logins| (logins.overdue(), logins.is_queued)) {
-            (Some(Overdue { awaited: Awaited::Login { preload: Some(_), .. }, .. }), _) => Ok(()),
-            (Some(check), _) => Err(PgError::Stalled(check.awaited.to_string())),
-            (None, true) => Err(PgError::Stalled("logins wait for a lock".to_owned())),
-            (None, false) => Ok(()),
-        }
-    }
-
+impl Stalls {
     /// A broken library counts at once, because the agent logs in without it before the check has tried other databases.
     pub(crate) fn logins_fail(&self) -> bool {
-        let has_broken_preload = self.0.data.with(|data| data.has_broken_preload);
-        self.logins().with(|logins| logins.fault.is_some() || has_broken_preload && logins.obstacle.is_none())
-    }
-
-    pub(super) fn logins(&self) -> Guarded<Logins> {
-        self.0.server.with(|server| server.logins.clone())
+        let has_broken_preload = self.data.with(|data| data.has_broken_preload);
+        self.connector.logins().with(|logins| logins.fault.is_some() || has_broken_preload && logins.obstacle.is_none())
     }
 
     pub(super) fn check_login_if_due(&self, probe: &Probe) {
-        let is_due = self.logins().with(|logins| {
+        let is_due = self.connector.logins().with(|logins| {
             let interval = match probe {
                 Probe::Skipped | Probe::Rejecting => {
                     logins.record_obstacle(None);
@@ -161,12 +159,22 @@ impl Postgres {
         if let Some(check) = fresh.then(|| self.start_login_check()).flatten() {
             let _ = timeout(SECOND, check).await;
         }
-        self.postmaster().and_then(|_| self.logins().with(|logins| logins.obstacle.clone()))
+        self.connector.postmaster().and_then(|_| self.connector.logins().with(|logins| logins.obstacle.clone()))
     }
 
     fn start_login_check(&self) -> Option<tokio::task::JoinHandle<()>> {
-        let postmaster = self.postmaster().filter(|_| !self.is_busy() && self.custom_start().is_none())?;
-        let check = Check { postgres: self.clone(), postmaster, logins: self.logins(), started_at: mono() };
+        let postmaster = self
+            .connector
+            .postmaster()
+            .filter(|_| !self.lifecycle.is_busy() && self.lifecycle.custom_start().is_none())?;
+        let check = Check {
+            connector: self.connector.clone(),
+            disk: Arc::clone(&self.files.disk),
+            data: self.data.clone(),
+            postmaster,
+            logins: self.connector.logins(),
+            started_at: mono(),
+        };
         if check.logins.with(|logins| std::mem::replace(&mut logins.is_running, true)) {
             return None;
         }
@@ -183,7 +191,9 @@ impl Postgres {
 }
 
 struct Check {
-    postgres: Postgres,
+    connector: Connector,
+    disk: Arc<Disk>,
+    data: Guarded<DataState>,
     postmaster: Arc<Postmaster>,
     logins: Guarded<Logins>,
     started_at: Mono,
@@ -191,7 +201,7 @@ struct Check {
 
 impl Check {
     async fn attempt(&self, database: Option<&str>) -> Result<Row, PgError> {
-        let mut client = self.postgres.0.connector.connect_to_database(NAME, StatementTimeout::Short, database).await?;
+        let mut client = self.connector.connect_to_database(NAME, StatementTimeout::Short, database).await?;
         Ok(client.query_row(STATEMENT).await?)
     }
 
@@ -222,7 +232,7 @@ impl Check {
     }
 
     async fn passed(&self, row: &Row) {
-        self.postgres.0.data.with(|data| {
+        self.data.with(|data| {
             data.other_database = Some(row.get(3).map(str::to_owned));
             data.has_broken_preload = false;
         });
@@ -244,7 +254,7 @@ impl Check {
             .find(|row| names(&row.text(1)).any(|library| error.contains(library.trim_start_matches("$libdir"))));
         let preload =
             named.map(|row| Preload { parameter: row.text(0), set_by: row.text(2), is_in_catalog: row.boolean(3) });
-        self.postgres.0.data.with(|data| data.has_broken_preload = preload.is_some());
+        self.data.with(|data| data.has_broken_preload = preload.is_some());
         if settings.iter().any(|row| row.boolean(4)) || self.admits_others(Some("template1")).await {
             return self.logins.with(|logins| logins.record_obstacle(Some((LoginObstacle::Other, error))));
         }
@@ -258,7 +268,7 @@ impl Check {
             let waited = mono().since(self.started_at);
             if waited >= next {
                 (next, admits_others) = (waited * 4, None);
-                let mut target = self.postgres.0.connector.local_target(NAME, StatementTimeout::Unlimited, None);
+                let mut target = self.connector.local_target(NAME, StatementTimeout::Unlimited, None);
                 // It waits where every client does, and each timeout would be logged.
                 target.options += " -c lock_timeout=0";
                 attempts.spawn(async move { Client::open(&target).await?.query_row(STATEMENT).await });
@@ -297,25 +307,25 @@ impl Check {
     async fn pending(&self, logged_in: Vec<i32>) -> PendingLogins {
         let postmaster = self.postmaster.pid;
         let read = move || PendingLogins::read(postmaster, &logged_in);
-        self.postgres.0.disk.samples.run(SECOND, read).await.unwrap_or_default()
+        self.disk.samples.run(SECOND, read).await.unwrap_or_default()
     }
 
     /// Whether another database may admit clients, or one has logged in since the check began to fail. `fallback`
     /// is tried if the agent has never seen the list of databases.
     async fn admits_others(&self, fallback: Option<&str>) -> bool {
-        let known = self.postgres.0.data.with(|data| data.other_database.clone());
+        let known = self.data.with(|data| data.other_database.clone());
         if let Some(database) = known.unwrap_or(fallback.map(str::to_owned))
             && self.attempt(Some(&database)).await.err().is_none_or(|error| concerns_only_the_agent(&error))
         {
             return true;
         }
         let query = format!("{HAS_NEW_CLIENT} {}", self.logins.with(|logins| logins.failing_for()).as_millis());
-        self.postgres.heartbeat_row(&query).await.is_ok_and(|row| row.boolean(0))
+        self.connector.heartbeat_row(&query).await.is_ok_and(|row| row.boolean(0))
     }
 
     /// The rows of [`PRELOADS`], if the agent gets in without those libraries.
     async fn preloads(&self) -> Result<Vec<Row>, PgError> {
-        let mut client = self.postgres.0.connector.connect_without_libraries(NAME, StatementTimeout::Short).await?;
+        let mut client = self.connector.connect_without_libraries(NAME, StatementTimeout::Short).await?;
         Ok(client.query_rows(PRELOADS).await?)
     }
 }

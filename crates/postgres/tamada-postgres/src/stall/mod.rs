@@ -28,8 +28,13 @@ use tamada_model::{Awaited, Live, Lsn, Mono, Overdue, Probe, Role};
 use tamada_os::clock::mono;
 use tamada_process::runner::Runner;
 
-use crate::Postgres;
 use crate::address::Protocol;
+use crate::connect::Connector;
+use crate::disk::FileOps;
+use crate::guarded::Guarded;
+use crate::lifecycle::Lifecycle;
+use crate::state::DataState;
+use crate::supervisor::Common;
 pub(crate) use crashes::Crashes;
 pub(crate) use login::Logins;
 pub(crate) use processes::Killed;
@@ -42,7 +47,7 @@ const INTERVAL: Duration = Duration::from_millis(1500);
 const INTERVAL_WHILE_REPLICATING: Duration = Duration::from_millis(500);
 
 #[derive(Default)]
-pub(crate) struct Checks {
+struct Checks {
     disk: Wait,
     scan: Wait,
     connection: Wait,
@@ -76,33 +81,6 @@ impl Checks {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Runs a blocking read of the data directory, which is overdue for as long as it hangs.
-    pub fn timed_scan<T, F: FnOnce() -> T>(&self, data_dir: &Path, scan: F) -> impl FnOnce() -> T + use<T, F> {
-        let (wait, awaited) = (self.scan.clone(), Awaited::Read(data_dir.to_owned()));
-        move || {
-            wait.begin(awaited, Witness::None);
-            let result = scan();
-            wait.end();
-            result
-        }
-    }
-
-    pub fn record_killed(&self, killed: Killed) {
-        self.state().killed.extend(killed);
-    }
-
-    /// `flushed` is a primary's flush position, if it has just reported one.
-    pub fn overdue(&self, flushed: Option<Lsn>) -> Vec<Overdue> {
-        let mut state = self.state();
-        // The scan is many operations without a witness, so it counts only while the disks are not checked.
-        let scan = Some(&self.scan).filter(|_| state.postmaster.is_none());
-        let waits = [&self.disk, &self.connection, &self.stopped].into_iter().chain(scan);
-        // With one reading of the clock, the same check has waited longest at every probe.
-        let now = mono();
-        let overdue: Vec<Overdue> = waits.filter_map(|wait| wait.overdue(flushed, now)).collect();
-        overdue.into_iter().chain(state.killed.overdue()).collect()
-    }
-
     fn start_thread(&self, runner: Runner) -> Option<mpsc::SyncSender<Round>> {
         let (rounds, inbox) = mpsc::sync_channel::<Round>(1);
         let (disk, stopped, has_reset) = (self.disk.clone(), self.stopped.clone(), Arc::clone(&self.has_reset));
@@ -128,12 +106,61 @@ impl Checks {
     }
 }
 
-impl Postgres {
+/// The checks that notice a hung disk or server.
+#[derive(Clone)]
+pub struct Stalls {
+    files: FileOps,
+    connector: Connector,
+    lifecycle: Lifecycle,
+    runner: Runner,
+    data: Guarded<DataState>,
+    checks: Arc<Checks>,
+}
+
+impl Stalls {
+    pub(crate) fn new(common: &Common) -> Self {
+        Self {
+            files: common.files.clone(),
+            connector: common.connector.clone(),
+            lifecycle: common.lifecycle.clone(),
+            runner: common.runner.clone(),
+            data: common.data.clone(),
+            checks: Arc::default(),
+        }
+    }
+
+    /// Runs a blocking read of the data directory, which is overdue for as long as it hangs.
+    pub(crate) fn timed_scan<T, F: FnOnce() -> T>(&self, data_dir: &Path, scan: F) -> impl FnOnce() -> T + use<T, F> {
+        let (wait, awaited) = (self.checks.scan.clone(), Awaited::Read(data_dir.to_owned()));
+        move || {
+            wait.begin(awaited, Witness::None);
+            let result = scan();
+            wait.end();
+            result
+        }
+    }
+
+    pub(crate) fn record_killed(&self, killed: Killed) {
+        self.checks.state().killed.extend(killed);
+    }
+
+    /// `flushed` is a primary's flush position, if it has just reported one.
+    pub(crate) fn overdue(&self, flushed: Option<Lsn>) -> Vec<Overdue> {
+        let mut state = self.checks.state();
+        // The scan is many operations without a witness, so it counts only while the disks are not checked.
+        let scan = Some(&self.checks.scan).filter(|_| state.postmaster.is_none());
+        let waits = [&self.checks.disk, &self.checks.connection, &self.checks.stopped].into_iter().chain(scan);
+        // With one reading of the clock, the same check has waited longest at every probe.
+        let now = mono();
+        let overdue: Vec<Overdue> = waits.filter_map(|wait| wait.overdue(flushed, now)).collect();
+        overdue.into_iter().chain(state.killed.overdue()).collect()
+    }
+
     /// Adds a crash loop and failing logins to `overdue`. Returns when the server last showed that it serves clients.
     pub(crate) async fn check_service(&self, probe: &Probe, is_down: bool, overdue: &mut Vec<Overdue>) -> Option<Mono> {
         self.count_crashes(probe, is_down).await;
         self.check_login_if_due(probe);
-        let (failure, passed_at) = self.logins().with(|logins| (logins.overdue(), logins.passed_at()));
+        let (failure, passed_at) = self.connector.logins().with(|logins| (logins.overdue(), logins.passed_at()));
         self.crashes(|crashes| {
             overdue.extend(crashes.overdue(mono()).or(failure));
             passed_at.filter(|_| !crashes.has_just_crashed())
@@ -147,9 +174,9 @@ impl Postgres {
             standbys.any(|sender| sender.flushed < Some(live.wal_position()))
         };
         let interval = if primary.is_some_and(lacks_wal) { INTERVAL_WHILE_REPLICATING } else { INTERVAL };
-        let is_login_late = self.logins().with(|logins| logins.is_running());
-        let checks = &self.0.stall;
-        let (now, postmaster) = (mono(), self.postmaster().map(|postmaster| postmaster.pid));
+        let is_login_late = self.connector.logins().with(|logins| logins.is_running());
+        let checks = &self.checks;
+        let (now, postmaster) = (mono(), self.connector.postmaster().map(|postmaster| postmaster.pid));
         let mut state = checks.state();
         if state.postmaster != postmaster {
             state.connecting.take().inspect(|task| task.abort());
@@ -159,19 +186,20 @@ impl Postgres {
             return;
         }
         (state.postmaster, state.last_round) = (postmaster, Some(now));
-        let is_starting = matches!(self.state(), tamada_model::State::Starting | tamada_model::State::Restarting);
-        let data_dir = (postmaster.is_some() || is_starting).then(|| self.data_dir());
+        let is_starting =
+            matches!(self.lifecycle.state(), tamada_model::State::Starting | tamada_model::State::Restarting);
+        let data_dir = (postmaster.is_some() || is_starting).then(|| self.files.data_dir());
         if state.rounds.is_none() && data_dir.is_some() {
-            state.rounds = checks.start_thread(self.runner().clone());
+            state.rounds = checks.start_thread(self.runner.clone());
         }
         if let Some(rounds) = &state.rounds {
             // The queue is full while a check hangs.
-            let _ = rounds.try_send(Round { data_dir, postmaster, is_primary: self.role() == Role::Primary });
+            let _ = rounds.try_send(Round { data_dir, postmaster, is_primary: self.lifecycle.role() == Role::Primary });
         }
         if let Some(pid) = postmaster.filter(|_| state.connecting.as_ref().is_none_or(|task| task.is_finished()))
             && (is_login_late || !backends::awaits_connections(pid))
         {
-            let (host, port) = self.0.connector.local_address(Protocol::Sql);
+            let (host, port) = self.connector.local_address(Protocol::Sql);
             state.connecting = Some(tokio::spawn(connection::check(host, port, pid, checks.connection.clone())));
         }
     }

@@ -25,10 +25,10 @@ fn member() -> Postgres {
 fn remember(postgres: &Postgres) {
     postgres.0.server.with(|server| server.timeline = Some(Timeline::FIRST));
     postgres.0.data.with(|data| data.system_id = SystemId::parse("7000000000000000001"));
-    postgres.0.bootstrap.with(|bootstrap| bootstrap.is_running = true);
+    postgres.0.lifecycle.bootstrap.with(|bootstrap| bootstrap.is_running = true);
     postgres.0.conf.with(|conf| conf.last_good.record.parameters.insert("port".into(), "5432".into()));
     postgres.0.lifecycle.with(|lifecycle| lifecycle.callback_called = true);
-    postgres.0.has_unproven_clone.set(true);
+    postgres.0.histories.has_unproven_clone.set(true);
     assert_eq!(forgotten(postgres), [""; 0]);
 }
 
@@ -36,10 +36,10 @@ fn forgotten(postgres: &Postgres) -> Vec<&'static str> {
     let is_kept = [
         postgres.0.server.with(|server| server.timeline.is_some()),
         postgres.0.data.with(|data| data.system_id.is_some()),
-        postgres.0.bootstrap.with(|bootstrap| bootstrap.is_running),
+        postgres.0.lifecycle.bootstrap.with(|bootstrap| bootstrap.is_running),
         postgres.0.conf.with(|conf| !conf.last_good.record.parameters.is_empty()),
         postgres.0.lifecycle.with(|lifecycle| lifecycle.callback_called),
-        postgres.0.has_unproven_clone.get(),
+        postgres.0.histories.has_unproven_clone.get(),
     ];
     ALL.into_iter().zip(is_kept).filter(|(_, is_kept)| !is_kept).map(|(name, _)| name).collect()
 }
@@ -52,15 +52,15 @@ fn postmaster(port: Option<u16>) -> Option<Arc<Postmaster>> {
 #[tokio::test]
 async fn only_another_postmaster_ends_the_servers_state() {
     let postgres = member();
-    postgres.set_postmaster(None);
+    postgres.0.process.set_postmaster(None);
     assert_eq!(forgotten(&postgres), [""; 0]);
-    postgres.set_postmaster(postmaster(None));
+    postgres.0.process.set_postmaster(postmaster(None));
     assert_eq!(forgotten(&postgres), ["server"]);
 
     remember(&postgres);
-    postgres.set_postmaster(postmaster(Some(5432)));
+    postgres.0.process.set_postmaster(postmaster(Some(5432)));
     assert_eq!(forgotten(&postgres), [""; 0]);
-    postgres.set_postmaster(None);
+    postgres.0.process.set_postmaster(None);
     assert_eq!(forgotten(&postgres), ["server"]);
 }
 
@@ -76,8 +76,8 @@ async fn an_empty_directory_ends_only_the_state_of_the_data() {
 async fn an_abandoned_bootstrap_leaves_nothing_of_itself_or_its_data() {
     let postgres = member();
     let stopped = StoppedRecovery { cause: "no backup".into(), hint: "take one".into() };
-    postgres.0.bootstrap.with(|bootstrap| bootstrap.stopped_recovery = Some(stopped));
+    postgres.0.lifecycle.bootstrap.with(|bootstrap| bootstrap.stopped_recovery = Some(stopped));
     assert_eq!(postgres.run(Job::AbandonBootstrap, JobHandle::new(State::Stopped)).await, JobEnd::Done);
     assert_eq!(forgotten(&postgres), ["data", "bootstrap"]);
-    assert_eq!(postgres.0.bootstrap.with(|bootstrap| bootstrap.stopped_recovery.clone()), None);
+    assert_eq!(postgres.0.lifecycle.bootstrap.with(|bootstrap| bootstrap.stopped_recovery.clone()), None);
 }

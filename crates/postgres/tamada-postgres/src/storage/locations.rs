@@ -48,7 +48,7 @@ impl Postgres {
         let (postgres, markers, major) = (self.clone(), self.0.markers.clone(), self.tools().major());
         tokio::spawn(async move {
             let update = move || Locations::update(&linked, major, &markers);
-            let written = postgres.0.disk.records.run(WRITE_TIMEOUT, update).await;
+            let written = postgres.0.files.disk.records.run(WRITE_TIMEOUT, update).await;
             if let Err(error) = written.unwrap_or_else(|error| Err(std::io::Error::other(error))) {
                 tracing::warn!("could not record the tablespace locations next to the data directory: {error}");
             }

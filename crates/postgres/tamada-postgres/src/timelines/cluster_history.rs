@@ -7,7 +7,7 @@ use tamada_model::{Catalog, Cluster, Lineage, PostgresFacts, RecoveryStatus, Rol
 use tamada_process::runner::AbortOnDrop;
 use tamada_wire::backup_tasks::BackupTasks;
 
-use crate::Postgres;
+use super::Timelines;
 use crate::inspect::history;
 use crate::timelines::skipped::TakenIds;
 
@@ -50,16 +50,16 @@ fn local_history(facts: &PostgresFacts) -> Option<Lineage> {
     facts.data.present()?.lineage(timeline)
 }
 
-impl Postgres {
+impl Timelines {
     /// Called in each HA cycle. Every later reading of the repository is [led by](tamada_model::Catalog::led_by) this history.
     pub fn set_cluster_history(&self, cluster: &Cluster, facts: &PostgresFacts) {
-        let config = self.config();
+        let config = self.config.get();
         if facts.role != Role::Primary {
-            self.0.history_supply.set(None);
+            self.history_supply.set(None);
         }
         // Its history is its source's, which may be just what an earlier primary here has found foreign.
         if config.is_standby_cluster {
-            self.0.cluster_history.set(ClusterHistory::default());
+            self.cluster_history.set(ClusterHistory::default());
             return;
         }
         let is_primary = facts.probe.live().is_some_and(|live| live.is_primary());
@@ -74,7 +74,7 @@ impl Postgres {
         let (system_id, check) = (cluster.system_id(), BackupTasks::of(cluster).check.unwrap_or_default());
         let is_foreign = |timeline: &Timeline| own.as_ref().is_none_or(|own| own.span(*timeline).is_none());
         let foreign: BTreeSet<Timeline> = timelines(&check.foreign_timelines).filter(is_foreign).collect();
-        let before = self.0.cluster_history.with(|it| (it.system_id == system_id).then(|| (it.taken, it.used.clone())));
+        let before = self.cluster_history.with(|it| (it.system_id == system_id).then(|| (it.taken, it.used.clone())));
         let (taken, mut used) = before.unwrap_or_default();
         let taken = taken.update(cluster, &config.name, is_primary);
         let ended = cluster.history.iter().flat_map(|key| &key.value).filter_map(|entry| Timeline::new(entry.timeline));
@@ -83,16 +83,16 @@ impl Postgres {
         let highest = taken.last().max(own.as_ref().map(Lineage::timeline));
         used.retain(|timeline| Some(*timeline) <= highest && !foreign.contains(timeline));
         let mixed = timelines(&check.mixed_timelines).collect();
-        self.0.cluster_history.set(ClusterHistory { system_id, own, foreign, taken, used, mixed });
+        self.cluster_history.set(ClusterHistory { system_id, own, foreign, taken, used, mixed });
     }
 
     fn start_history_supply(&self, own: &Lineage) {
         let timeline = own.timeline();
-        let is_started = self.0.history_supply.with(|task| task.as_ref().is_some_and(|(of, _)| *of == timeline));
+        let is_started = self.history_supply.with(|task| task.as_ref().is_some_and(|(of, _)| *of == timeline));
         if timeline > Timeline::FIRST && !is_started {
             // Ends when the files are there, or this member is no longer the primary of that timeline.
             let task = tokio::spawn(self.clone().supply_history_files(own.clone()));
-            self.0.history_supply.set(Some((timeline, AbortOnDrop(task))));
+            self.history_supply.set(Some((timeline, AbortOnDrop(task))));
         }
     }
 
@@ -100,7 +100,7 @@ impl Postgres {
     /// the fork follows the other cluster, and any other does not start.
     pub(crate) fn without_foreign_histories(&self, command: &str) -> String {
         let files: Vec<String> =
-            self.0.cluster_history.with(|known| known.foreign.iter().copied().map(history::file_name).collect());
+            self.cluster_history.with(|known| known.foreign.iter().copied().map(history::file_name).collect());
         match files.is_empty() || command.is_empty() {
             true => command.to_owned(),
             false => format!("case %f in {}) exit 1;; esac; {command}", files.join("|")),

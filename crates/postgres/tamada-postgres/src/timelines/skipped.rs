@@ -10,9 +10,10 @@ use std::{fs, io};
 
 use tamada_model::{Cluster, Lineage, ManagedRepository, MemberName, PostgresConfig, SegmentSize, Timeline};
 
+use super::Timelines;
 use crate::configure::files;
 use crate::inspect::history;
-use crate::{PgError, Postgres, wal};
+use crate::{PgError, wal};
 
 /// Only a promotion that skips an ID waits for the position, often on a host that has just booted.
 const POSITION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -57,11 +58,11 @@ impl TakenIds {
     }
 }
 
-impl Postgres {
+impl Timelines {
     /// Only the IDs that the promotion would take are reserved. A file after a gap would later be a standby's newest.
     pub(crate) async fn skip_taken_timelines(&self) -> Result<(), PgError> {
-        let (taken, foreign) = self.0.cluster_history.with(|known| (known.taken, known.foreign.clone()));
-        let Some(newest) = self.newest_history().await else { return Ok(()) };
+        let (taken, foreign) = self.cluster_history.with(|known| (known.taken, known.foreign.clone()));
+        let Some(newest) = self.wal.newest_history().await else { return Ok(()) };
         let is_second = taken.last() > Some(newest);
         if (is_second || foreign.contains(&newest.next()))
             && let Err(error) = self.withhold_partial_segment().await
@@ -72,55 +73,57 @@ impl Postgres {
         if own <= Some(newest) && !foreign.contains(&newest.next()) {
             return Ok(());
         }
-        self.files_quick(move |config| {
-            for next in newest.successors(Timeline::LAST) {
-                let why = match foreign.contains(&next) {
-                    _ if history::path(&config.data_dir, next).exists() => continue,
-                    true => "belongs to another cluster",
-                    false if Some(next) <= own => "was given to a former leader",
-                    false => break,
-                };
-                tracing::info!("the promotion skips timeline {next}, which {why}");
-                history::reserve(&config.data_dir, next, why)
-                    .map_err(PgError::file("writing a history file in", &config.data_dir))?;
-            }
-            Ok(())
-        })
-        .await
+        self.files
+            .run_quick(move |config| {
+                for next in newest.successors(Timeline::LAST) {
+                    let why = match foreign.contains(&next) {
+                        _ if history::path(&config.data_dir, next).exists() => continue,
+                        true => "belongs to another cluster",
+                        false if Some(next) <= own => "was given to a former leader",
+                        false => break,
+                    };
+                    tracing::info!("the promotion skips timeline {next}, which {why}");
+                    history::reserve(&config.data_dir, next, why)
+                        .map_err(PgError::file("writing a history file in", &config.data_dir))?;
+                }
+                Ok(())
+            })
+            .await
     }
 
     /// A promotion archives its parent's last segment as `.partial`. If an earlier one has left that timeline in the same
     /// segment, the archive refuses the second file, and with it all later WAL. No recovery reads such a file, and
     /// PostgreSQL makes none of a segment that counts as archived.
     async fn withhold_partial_segment(&self) -> Result<(), PgError> {
-        let end = self.end_of_data_within(POSITION_TIMEOUT).await;
-        let Some((end, size)) = end.zip(self.segment_size().and_then(SegmentSize::new)) else {
+        let end = self.histories.end_of_data_within(POSITION_TIMEOUT).await;
+        let Some((end, size)) = end.zip(self.wal.segment_size().and_then(SegmentSize::new)) else {
             let why = "cannot read the WAL position; the archive may refuse this promotion's .partial segment";
             return Err(PgError::Misconfigured(why.to_owned()));
         };
-        self.files_quick(move |config| {
-            let data_dir = &config.data_dir;
-            let mark = || {
-                // Replay may still advance.
-                let later = wal::segments(data_dir)?.split_off(&size.file_name(end.timeline, end.lsn));
-                later
-                    .iter()
-                    .filter(|name| wal::timeline_of(name) == Some(end.timeline))
-                    .filter(|name| !wal::ready_file(data_dir, name).exists())
-                    .try_for_each(|name| fs::write(wal::done_file(data_dir, name), ""))
-            };
-            mark().map_err(PgError::file("marking the last segment as archived in", data_dir))
-        })
-        .await
+        self.files
+            .run_quick(move |config| {
+                let data_dir = &config.data_dir;
+                let mark = || {
+                    // Replay may still advance.
+                    let later = wal::segments(data_dir)?.split_off(&size.file_name(end.timeline, end.lsn));
+                    later
+                        .iter()
+                        .filter(|name| wal::timeline_of(name) == Some(end.timeline))
+                        .filter(|name| !wal::ready_file(data_dir, name).exists())
+                        .try_for_each(|name| fs::write(wal::done_file(data_dir, name), ""))
+                };
+                mark().map_err(PgError::file("marking the last segment as archived in", data_dir))
+            })
+            .await
     }
 
     /// An ID that the archive lacks may be skipped only if the agent can add its placeholder there. It cannot add one
     /// to an archive that it cannot list, where the placeholder might replace the real file or block the archiver.
     async fn last_id_to_skip(&self, taken: TakenIds) -> Option<Timeline> {
-        if self.config().pgbackrest.is_some() {
+        if self.config.get().pgbackrest.is_some() {
             return taken.last();
         }
-        let archives = self.heartbeat_row(ARCHIVING).await.ok().is_none_or(|row| {
+        let archives = self.connector.heartbeat_row(ARCHIVING).await.ok().is_none_or(|row| {
             let has_command = !ManagedRepository::is_placeholder("archive_command", &row.text(1));
             row.boolean(0) && (has_command || row.boolean(2))
         });
@@ -132,8 +135,8 @@ impl Postgres {
         let (timeline, mut pause) = (own.timeline(), FIRST_RETRY);
         loop {
             let supplied = async {
-                self.files(move |config| write_missing(config, timeline)).await?;
-                self.pgbackrest().archive_missing_histories(&own).await
+                self.files.run(move |config| write_missing(config, timeline)).await?;
+                self.pgbackrest.archive_missing_histories(&own).await
             };
             // The backup checks report a repository that cannot be used.
             let Err(error) = supplied.await else { return };

@@ -31,11 +31,11 @@ impl Step<'_> {
         let mut commands = vec![("restore_command", config.recovery_conf.get("restore_command").map(scalar_text))];
         // The command that came with restored data is dropped with that data.
         let kept = self.member.0.conf.with(|conf| conf.kept_restore_command.clone());
-        let active = self.member.setting_after_restart("restore_command").await;
+        let active = self.member.0.configurator.setting_after_restart("restore_command").await;
         commands.push(("restore_command", active.filter(|command| kept.as_ref() != Some(command))));
-        if self.member.setting_after_restart("archive_mode").await.as_deref() != Some("off") {
+        if self.member.0.configurator.setting_after_restart("archive_mode").await.as_deref() != Some("off") {
             for name in ["archive_command", "archive_library"] {
-                commands.push((name, self.member.setting_after_restart(name).await));
+                commands.push((name, self.member.0.configurator.setting_after_restart(name).await));
             }
         }
         let mut program = config.pgbackrest.as_ref().map(|pgbackrest| pgbackrest.program.clone());

@@ -157,7 +157,7 @@ impl AsMember<'_> {
                 marker.to
             ))
         })?;
-        let uses_jit = step.member.setting_after_restart("jit").await.as_deref() == Some("on");
+        let uses_jit = step.member.0.configurator.setting_after_restart("jit").await.as_deref() == Some("on");
         let (of_parameters, plugins) = (Needs::of_parameters(client, uses_jit).await?, step.output_plugins().await?);
         // Older versions lose their slots, and a consumer may not come back.
         let keeps_slots = marker.from >= PgMajor::of(17);

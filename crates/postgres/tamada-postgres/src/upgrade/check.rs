@@ -47,7 +47,7 @@ impl Step<'_> {
             let mut client = self.session(None).await?;
             client.timeout = None;
             tokio::select! {
-                done = self.member.await_checkpoint(client.query(checkpoint_before_shutdown(plan.from))) => done?,
+                done = self.member.0.waits.await_checkpoint(client.query(checkpoint_before_shutdown(plan.from))) => done?,
                 () = self.cancel.cancelled() => return Err(PgError::Cancelled),
             };
         }

@@ -84,6 +84,8 @@ impl<'s> Step<'s> {
 
     async fn require_stopped(&self) -> Result<(), PgError> {
         self.member
+            .0
+            .process
             .discover()
             .await?
             .map_or(Ok(()), |server| Err(refused(format!("PostgreSQL is running (pid {})", server.pid))))
@@ -95,10 +97,10 @@ impl<'s> Step<'s> {
         let mut marker = marker.ok_or_else(|| refused("the check has left no new data directory"))?;
         self.require_stopped().await?;
         // The new version could not archive this WAL.
-        if self.member.has_unarchived_wal().await?
-            && let Some(command) = self.member.archive_command().await
+        if self.member.0.archiver.has_unarchived_wal().await?
+            && let Some(command) = self.member.0.archiver.archive_command().await
         {
-            self.member.archive_all(&command, &self.cancel.watched_by(self.member, Wait::Archiver)).await?;
+            self.member.archive_all(&command, &self.cancel.watched_by(&self.member.0.waits, Wait::Archiver)).await?;
         }
         // A tablespace may have been created since the check.
         let mut marker = self.files.run(move |config| marker.survey(config).map(|()| marker)).await?;
@@ -156,7 +158,7 @@ impl<'s> Step<'s> {
             .await?;
         self.member.forget_data();
         self.member.0.conf.with(|conf| conf.forget_version());
-        self.member.0.has_unproven_clone.set(false);
+        self.member.0.histories.has_unproven_clone.set(false);
         self.reread_data().await?;
         self.upgrade.enter_stage(&mut marker, Exchanged).await
     }
@@ -169,7 +171,7 @@ impl<'s> Step<'s> {
         self.member.set_data_major(major);
         match self.member.role() == Role::Uninitialized {
             true => self.member.adopt_stopped(is_standby).await,
-            false => self.member.refresh_control(Deadline::after(CONTROL_TIMEOUT)).await,
+            false => self.member.0.wal.refresh_control(Deadline::after(CONTROL_TIMEOUT)).await,
         }
         Ok(())
     }

@@ -118,8 +118,11 @@ impl Step<'_> {
     ) -> Result<child::Output, PgError> {
         tracing::debug!("running: {}", pasteable::command_line(&command));
         let (group, unwatched) = (std::sync::OnceLock::new(), CancelToken::default());
-        let stalled =
-            self.member.processes_stall(Wait::Upgrade, || self.sample_with_servers(group.get().copied(), marker));
+        let stalled = self
+            .member
+            .0
+            .waits
+            .processes_stall(Wait::Upgrade, || self.sample_with_servers(group.get().copied(), marker));
         let output = tokio::select! {
             biased;
             () = self.cancel.cancelled() => return Err(PgError::Cancelled),
@@ -144,7 +147,7 @@ impl Step<'_> {
         };
         let mut processes = Vec::new();
         for pid in program.into_iter().chain(servers) {
-            processes.extend(self.member.sample(pid).await);
+            processes.extend(self.member.0.waits.sample(pid).await);
         }
         processes
     }

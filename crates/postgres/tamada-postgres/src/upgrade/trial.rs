@@ -46,7 +46,13 @@ impl Step<'_> {
             // A parameter of only the new version can be configured in advance.
             let configured = || self.member.config().parameters.get(name).map(scalar_text);
             settings.extend(
-                self.member.setting_after_restart(name).await.or_else(configured).map(|it| (name.to_owned(), it)),
+                self.member
+                    .0
+                    .configurator
+                    .setting_after_restart(name)
+                    .await
+                    .or_else(configured)
+                    .map(|it| (name.to_owned(), it)),
             );
         }
         settings.insert("unix_socket_directories".into(), marker.socket_dir.display().to_string());

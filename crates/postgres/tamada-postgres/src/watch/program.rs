@@ -5,14 +5,14 @@ use std::time::Duration;
 use tamada_model::Wait;
 use tamada_process::activity::{Activity, Work};
 
-use crate::Postgres;
+use super::Waits;
 
 /// Each sample scans the process table, and a copy may run for hours.
 const INTERVAL: Duration = Duration::from_millis(500);
 /// For a program that the watch only reports, and that may never end.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
-impl Postgres {
+impl Waits {
     /// Returns when the program and its descendants have made no progress within the limit, with what was waited for.
     pub(crate) async fn program_stalls(&self, pid: i32, wait: Wait) -> String {
         self.processes_stall(wait, || async {

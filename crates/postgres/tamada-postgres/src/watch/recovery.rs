@@ -11,10 +11,16 @@ use tamada_os::clock::mono;
 use tamada_process::activity::{Activity, Work};
 
 use super::{ProgressWatch, SAMPLE_INTERVAL, lock, with_programs};
-use crate::Postgres;
 use crate::configure::parameters::Parameters;
+use crate::connect::Connector;
+use crate::guarded::Guarded;
 use crate::inspect::monitor::is_conflict;
 use crate::inspect::startup_process::SLOW_COMMAND;
+use crate::lifecycle::Lifecycle;
+use crate::process::ServerProcess;
+use crate::state::ConfState;
+use crate::supervisor::{Common, SharedConfig};
+use crate::watch::Waits;
 
 /// Enough to be promoted, or to begin streaming, after the replay of the local WAL.
 const ARCHIVE_SUSPENSION: Duration = Duration::from_secs(60);
@@ -53,9 +59,31 @@ enum Remedy {
     RestartWithoutArchive(Vec<Activity>),
 }
 
-impl Postgres {
-    pub(super) fn watch_startup_process(&self, probe: &Probe) {
-        let is_promoted = self.role() == Role::Promoted;
+/// Watches the startup process, and knows where it gets its WAL.
+#[derive(Clone)]
+pub struct StartupWatch {
+    config: SharedConfig,
+    connector: Connector,
+    lifecycle: Lifecycle,
+    conf: Guarded<ConfState>,
+    process: ServerProcess,
+    waits: Waits,
+}
+
+impl StartupWatch {
+    pub(crate) fn new(common: &Common, process: &ServerProcess, waits: &Waits) -> Self {
+        Self {
+            config: common.config.clone(),
+            connector: common.connector.clone(),
+            lifecycle: common.lifecycle.clone(),
+            conf: common.conf.clone(),
+            process: process.clone(),
+            waits: waits.clone(),
+        }
+    }
+
+    pub(crate) fn watch_startup_process(&self, probe: &Probe) {
+        let is_promoted = self.lifecycle.role() == Role::Promoted;
         let should_stream =
             |live: &Live| self.has_upstream() && live.standby().is_some_and(|standby| standby.receiver.is_none());
         let step = match probe {
@@ -69,19 +97,19 @@ impl Postgres {
     }
 
     pub fn has_upstream(&self) -> bool {
-        self.0.conf.with(|conf| conf.recovery.contains_key("primary_conninfo"))
+        self.conf.with(|conf| conf.recovery.contains_key("primary_conninfo"))
     }
 
     /// Whether an archive may be the only source of WAL. The configuration cannot tell, because a standby cluster is
     /// promoted by removing its source. So an adopted server without `primary_conninfo` counts, which loses no commit.
     fn may_follow_archive(&self) -> bool {
-        !self.has_upstream() && self.0.conf.with(|conf| conf.follows_archive) != Some(false)
+        !self.has_upstream() && self.conf.with(|conf| conf.follows_archive) != Some(false)
     }
 
     /// For the promotion's job, which knows the replay position and the wait event.
     pub(crate) fn watch_promotion(&self, replayed: Option<Lsn>, wait_event: Option<String>) {
         self.begin_recovery_watch(Wait::Promotion);
-        if let Some(progress) = lock(&self.0.watches.recovery).as_mut() {
+        if let Some(progress) = lock(&self.waits.watches.recovery).as_mut() {
             if replayed > progress.replayed {
                 progress.watch.record_progress();
             }
@@ -90,12 +118,12 @@ impl Postgres {
     }
 
     pub(crate) fn end_recovery_watch(&self) {
-        *lock(&self.0.watches.recovery) = None;
+        *lock(&self.waits.watches.recovery) = None;
     }
 
     /// Leaves out the commands after one of them has hung. They come back like any other change of the configuration.
     pub(crate) fn suspend_hung_commands(&self, parameters: &mut Parameters) {
-        if lock(&self.0.watches.state).archive_suspended_until.is_some_and(|until| mono() < until) {
+        if lock(&self.waits.watches.state).archive_suspended_until.is_some_and(|until| mono() < until) {
             // An empty value also overrides one in the base configuration.
             parameters.insert("restore_command".into(), String::new());
             parameters.remove("recovery_end_command");
@@ -105,8 +133,8 @@ impl Postgres {
     /// Whether the agent has written a `restore_command`, or the empty value that suspends one.
     pub(crate) fn has_configured_archive(&self) -> bool {
         let is_turned_off =
-            self.config().recovery_conf.get("restore_command").is_some_and(|command| command.as_str() == Some(""));
-        self.0.conf.with(|conf| {
+            self.config.get().recovery_conf.get("restore_command").is_some_and(|command| command.as_str() == Some(""));
+        self.conf.with(|conf| {
             conf.recovery.get("restore_command").is_some_and(|command| !command.is_empty() || !is_turned_off)
         })
     }
@@ -114,10 +142,10 @@ impl Postgres {
     /// Ends a suspension, because only the archive can have this segment. It does so once per segment: PostgreSQL 13
     /// restarts to get the command back, which would put off an automatic clone forever.
     pub(crate) fn retry_archive_for(&self, segment: &str) {
-        if self.role() == Role::Promoted {
+        if self.lifecycle.role() == Role::Promoted {
             return;
         }
-        let mut state = lock(&self.0.watches.state);
+        let mut state = lock(&self.waits.watches.state);
         if state.archive_retried_for.as_deref() != Some(segment) && state.archive_suspended_until.take().is_some() {
             state.archive_retried_for = Some(segment.to_owned());
         }
@@ -125,22 +153,22 @@ impl Postgres {
 
     /// Does nothing if this step is being watched already.
     fn begin_recovery_watch(&self, step: Wait) {
-        let Some(postmaster) = self.postmaster() else { return self.end_recovery_watch() };
-        let (of, mut current) = ((postmaster.pid, step), lock(&self.0.watches.recovery));
+        let Some(postmaster) = self.connector.postmaster() else { return self.end_recovery_watch() };
+        let (of, mut current) = ((postmaster.pid, step), lock(&self.waits.watches.recovery));
         if current.as_ref().is_some_and(|progress| progress.of == of) {
             return;
         }
-        let (watch, postgres) = (self.watch(step), self.clone());
+        let (watch, startup) = (self.waits.watch(step), self.clone());
         let id = watch.id;
         *current = Some(RecoveryProgress { watch, of, replayed: None, wait_event: None, command: None });
         tokio::spawn(async move {
             let is_current =
-                || lock(&postgres.0.watches.recovery).as_ref().is_some_and(|progress| progress.watch.id == id);
+                || lock(&startup.waits.watches.recovery).as_ref().is_some_and(|progress| progress.watch.id == id);
             tokio::time::sleep(SAMPLE_INTERVAL).await;
             while is_current() {
-                let server = postgres.sample_server().await;
-                if let Some(remedy) = postgres.check_recovery(id, &server) {
-                    postgres.apply_remedy(remedy).await;
+                let server = startup.waits.sample_server().await;
+                if let Some(remedy) = startup.check_recovery(id, &server) {
+                    startup.apply_remedy(remedy).await;
                 }
                 tokio::time::sleep(if step == Wait::Promotion { SAMPLE_INTERVAL } else { SLOW_INTERVAL }).await;
             }
@@ -150,9 +178,9 @@ impl Postgres {
     /// Passes a sample to the watch with this ID, unless that has ended meanwhile.
     fn check_recovery(&self, id: u64, server: &[Activity]) -> Option<Remedy> {
         let may_restart = server.first().is_some_and(|postmaster| self.may_restart_without_archive(postmaster));
-        let running = self.postmaster().map(|postmaster| postmaster.pid);
+        let running = self.connector.postmaster().map(|postmaster| postmaster.pid);
         let may_follow_archive = self.may_follow_archive();
-        let mut current = lock(&self.0.watches.recovery);
+        let mut current = lock(&self.waits.watches.recovery);
         let progress = current.as_mut().filter(|progress| progress.watch.id == id)?;
         let (postmaster, step) = progress.of;
         let startup = with_programs(server, |process| process.is("startup"));
@@ -165,7 +193,7 @@ impl Postgres {
         let wait = progress.observe(&startup, may_restart, may_follow_archive);
         // If the command came back during a long replay, it would hang again, and the replay would start over.
         if step != Wait::Replay && progress.watch.waiting().idle < SLOW_INTERVAL {
-            let until = &mut lock(&self.0.watches.state).archive_suspended_until;
+            let until = &mut lock(&self.waits.watches.state).archive_suspended_until;
             *until = until.filter(|until| mono() < *until).map(|_| mono() + ARCHIVE_SUSPENSION);
         }
         let remedy = match wait {
@@ -184,10 +212,10 @@ impl Postgres {
         match remedy {
             Remedy::TerminateConflicts => self.terminate_conflicts().await,
             Remedy::RestartWithoutArchive(startup) => {
-                lock(&self.0.watches.state).archive_suspended_until = Some(mono() + ARCHIVE_SUSPENSION);
+                lock(&self.waits.watches.state).archive_suspended_until = Some(mono() + ARCHIVE_SUSPENSION);
                 // PostgreSQL takes a command that is ended by a signal for a fatal error, so the command cannot be
                 // ended alone. The core starts the server again.
-                self.stop_now();
+                self.process.stop_now();
                 startup.iter().skip(1).for_each(|program| program.signal(Signal::KILL));
             }
         }
@@ -195,13 +223,13 @@ impl Postgres {
 
     /// A restored backup is useless without the archive, and in a pause the operator is in control.
     fn may_restart_without_archive(&self, postmaster: &Activity) -> bool {
-        !self.0.conf.with(|conf| conf.reload.paused)
-            && self.custom_start().is_none()
+        !self.conf.with(|conf| conf.reload.paused)
+            && self.lifecycle.custom_start().is_none()
             && !postmaster.title.contains(" --restore_command=")
     }
 
     pub(crate) async fn terminate_conflicts(&self) {
-        match self.heartbeat_row(TERMINATE_CONFLICTS).await {
+        match self.connector.heartbeat_row(TERMINATE_CONFLICTS).await {
             Ok(row) if row.get(0) == Some("0") => {}
             Ok(row) => tracing::info!("sessions terminated because they block replay: {}", row.text(0)),
             Err(error) => tracing::warn!("cannot terminate the sessions that block replay: {}", error.with_causes()),

@@ -13,7 +13,7 @@ use rustix::process::Signal;
 use tamada_model::{ControlState, Lsn, Wait};
 use tamada_process::activity::{Activity, Work};
 
-use super::{ProgressWatch, SAMPLE_INTERVAL, SAMPLE_TIMEOUT, describe, lock, with_programs};
+use super::{ProgressWatch, SAMPLE_INTERVAL, SAMPLE_TIMEOUT, describe, with_programs};
 use crate::Postgres;
 use crate::inspect::control;
 use crate::process::postmaster::Postmaster;
@@ -87,7 +87,7 @@ impl Postgres {
     /// A walsender whose local address the host has lost will get no confirmation, so its deadline is not awaited.
     async fn terminate_cut_off_walsenders(&self, server: &[Activity]) {
         let files: Vec<PathBuf> = server.iter().flat_map(|process| process.open_files.clone()).collect();
-        let lost = self.0.disk.samples.run(SAMPLE_TIMEOUT, move || sockets::without_address(&files)).await;
+        let lost = self.0.files.disk.samples.run(SAMPLE_TIMEOUT, move || sockets::without_address(&files)).await;
         for (socket, ip) in lost.unwrap_or_default() {
             for walsender in server.iter().filter(|process| process.open_files.contains(&socket)) {
                 tracing::warn!("terminating walsender {}: this host no longer has the address {ip}", walsender.pid);
@@ -98,10 +98,10 @@ impl Postgres {
 
     async fn check_shutdown(&self, stage: &mut Option<Stage>) {
         let data_dir = self.data_dir();
-        let state = self.0.disk.polls.run(SAMPLE_TIMEOUT, move || control::read_state(&data_dir)).await;
+        let state = self.0.files.disk.polls.run(SAMPLE_TIMEOUT, move || control::read_state(&data_dir)).await;
         let state = state.ok().and_then(Result::ok).unwrap_or(ControlState::Unknown);
-        let server = self.sample_server().await;
-        let obstacle = obstacle(&server, state, &lock(&self.0.watches.state).standbys);
+        let server = self.0.waits.sample_server().await;
+        let obstacle = obstacle(&server, state, &self.0.waits.standbys());
         let (mut watch, mut reads) = match stage.take().filter(|stage| stage.obstacle.wait == obstacle.wait) {
             Some(Stage { mut watch, obstacle: before, reads }) => {
                 if has_moved_on(&before, &obstacle) {
@@ -110,11 +110,11 @@ impl Postgres {
                 }
                 (watch, reads)
             }
-            None => (self.watch(obstacle.wait), WalsenderReads::default()),
+            None => (self.0.waits.watch(obstacle.wait), WalsenderReads::default()),
         };
         let computes = matches!(obstacle.wait, Wait::ShutdownCheckpoint | Wait::Archiver);
         let work = if computes { Work::Server } else { Work::ServerIo };
-        let segment_size = self.segment_size().unwrap_or(DEFAULT_SEGMENT_SIZE);
+        let segment_size = self.0.wal.segment_size().unwrap_or(DEFAULT_SEGMENT_SIZE);
         if reads.observe(&obstacle.processes) {
             watch.record_progress();
         }
@@ -134,7 +134,7 @@ impl Postgres {
             watch.expire();
             // Nothing but the archiver is left by then, and it cannot be told to give up.
             if is_repeated || obstacle.wait == Wait::Archiver {
-                self.stop_now();
+                self.0.process.stop_now();
             }
             obstacle.clear();
         } else if watch.expired_at.is_some() && is_walsender {

@@ -16,9 +16,10 @@ use tokio::net::unix::pipe;
 use tokio::process::Command;
 use tokio::sync::watch;
 
+use super::Waits;
+use crate::PgError;
 use crate::job::CancelToken;
 use crate::process::tool_output::{self, Line};
-use crate::{PgError, Postgres};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(10);
@@ -87,7 +88,7 @@ struct RunState {
     last_lines: VecDeque<String>,
 }
 
-impl Postgres {
+impl Waits {
     /// The progress of the program that is copying or restoring the data directory, if there is one.
     pub fn progress(&self) -> Option<Progress> {
         self.current_run().map(|run| run.progress())
@@ -105,7 +106,7 @@ impl Postgres {
     }
 
     fn current_run(&self) -> Option<Run> {
-        self.0.current_run.with(|run| run.0.upgrade()).map(Run)
+        self.current_run.with(|run| run.0.upgrade()).map(Run)
     }
 
     /// Runs the program until it exits, is cancelled or stalls. `label` precedes its command line in the log, and `started`
@@ -118,9 +119,9 @@ impl Postgres {
         started: impl FnOnce(i32),
     ) -> Result<ToolExit, PgError> {
         let run = Run::new(&command);
-        self.0.current_run.set(CurrentRun(Arc::downgrade(&run.0)));
+        self.current_run.set(CurrentRun(Arc::downgrade(&run.0)));
         let exit = run.execute(label, command, cancel, started).await;
-        self.0.current_run.set(CurrentRun::default());
+        self.current_run.set(CurrentRun::default());
         exit
     }
 
@@ -132,7 +133,7 @@ impl Postgres {
         started: impl FnOnce(i32),
     ) -> Result<child::Output, PgError> {
         let run = Run::new(&command);
-        self.0.current_run.set(CurrentRun(Arc::downgrade(&run.0)));
+        self.current_run.set(CurrentRun(Arc::downgrade(&run.0)));
         let keeps = |line: &[u8]| {
             let line = String::from_utf8_lossy(line);
             let is_progress = matches!(tool_output::classify(&line), Line::CopiedInAll { .. });
@@ -148,7 +149,7 @@ impl Postgres {
     }
 }
 
-/// Like [`Postgres::run_tool`], for a program that is no part of a job. Its progress is not the member's.
+/// Like [`Waits::run_tool`], for a program that is no part of a job. Its progress is not the member's.
 pub(crate) async fn run_in_background(
     label: &str,
     command: Command,

@@ -20,7 +20,7 @@ async fn running_primary_is_adopted_as_primary() {
     assert!(!facts.callback_called && facts.pending_restart.is_empty(), "{facts:#?}");
     // The exit of a server that another process started is detected too.
     node.signal(libc::SIGKILL);
-    tokio::time::timeout(TIMEOUT, successor.postmaster_exit()).await.unwrap();
+    tokio::time::timeout(TIMEOUT, successor.process().postmaster_exit()).await.unwrap();
     assert_eq!(successor.probe(probe_options()).await.process, Process::Absent);
 }
 

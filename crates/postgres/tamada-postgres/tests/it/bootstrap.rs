@@ -184,6 +184,6 @@ async fn a_backup_is_recovered_to_its_target() {
     assert_eq!(node.sql("SHOW hot_standby").await.as_deref(), Some("on"));
     assert_eq!(node.sql("SELECT x FROM t").await.as_deref(), Some("42"));
     assert!(!node.read("postgresql.conf").contains("recovery_target"));
-    let (.., reason) = node.postgres.history_file(timeline).await.unwrap().lines.pop().unwrap();
+    let (.., reason) = node.postgres.histories().history_file(timeline).await.unwrap().lines.pop().unwrap();
     assert_eq!(Recovered::split(&reason).1.map(|recovered| recovered.kind), Some(RecoveryKind::Bootstrap), "{reason}");
 }

@@ -10,7 +10,7 @@ use crate::node::{Node, TIMEOUT, bin_dir, fast_stop};
 
 async fn until_damaged(node: &Node, databases: usize) {
     let counted = async {
-        while node.postgres.upkeep().await.unwrap().server.checksums.unwrap().failures.len() != databases {
+        while node.postgres.inspector().upkeep().await.unwrap().server.checksums.unwrap().failures.len() != databases {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     };
@@ -35,7 +35,10 @@ async fn a_failure_outlasts_a_crash_and_ends_with_a_reset() {
         node.run(Job::Stop(Stop { mode: StopMode::Immediate, ..fast_stop() })).await;
         assert_eq!(node.run(start()).await, JobEnd::Done);
         assert_eq!(node.sql("SELECT sum(checksum_failures) FROM pg_stat_database").await.unwrap(), "0");
-        assert_eq!(node.restarted_agent().await.upkeep().await.unwrap().server.checksums.unwrap().failures.len(), 1);
+        assert_eq!(
+            node.restarted_agent().await.inspector().upkeep().await.unwrap().server.checksums.unwrap().failures.len(),
+            1
+        );
     }
     node.sql("SELECT pg_stat_reset()").await;
     until_damaged(&node, 0).await;

@@ -55,7 +55,7 @@ async fn scripts_and_postgres_inherit_no_secret_and_no_raised_limit() {
         config.bootstrap.post_bootstrap = Some(dump("post_bootstrap", 0));
     })
     .await;
-    node.postgres.fire(Callback::OnReload, Role::Replica);
+    node.postgres.callbacks().fire(Callback::OnReload, Role::Replica);
     assert_eq!(node.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
     assert_eq!(node.run(Job::PostBootstrap).await, JobEnd::Done);
     node.sql(&format!("COPY (SELECT WHERE false) TO PROGRAM '{DUMP} > {}/postgres'", node.dir().display())).await;

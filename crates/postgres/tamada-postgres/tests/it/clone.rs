@@ -36,7 +36,7 @@ async fn recovery_match_recognizes_the_current_upstream() {
     let primary = Node::primary("a").await;
     let standby = Node::standby_of(&primary, "b").await;
     // Until the first callback event, the comparison asks for one reload.
-    standby.postgres.fire(tamada_postgres::Callback::OnStart, Role::Replica);
+    standby.postgres.callbacks().fire(tamada_postgres::Callback::OnStart, Role::Replica);
     assert_eq!(standby.postgres.recovery_match(&primary.upstream()).await, RecoveryMatch::Same);
     assert_eq!(
         standby.postgres.recovery_match(&Upstream::None).await,
@@ -73,7 +73,7 @@ impl Node {
             lsn: None,
             history: ConsumerHistory::Compatible,
         }];
-        self.postgres.sync_slots(&SlotPlan { wanted, ..SlotPlan::default() }).await.unwrap();
+        self.postgres.slots().sync_slots(&SlotPlan { wanted, ..SlotPlan::default() }).await.unwrap();
     }
 }
 
@@ -177,7 +177,7 @@ async fn interrupted_keep_data_method_counts_as_empty() {
     config.create_replica_methods = vec!["own".into()];
     let section = json!({"command": "/bin/sleep 1000", "keep_data": true, "no_params": true});
     config.methods.insert("own".into(), document(section));
-    node.postgres.reconfigure(config, false).await;
+    node.postgres.configurator().reconfigure(config, false).await;
     let source = CloneSource::Member { member: primary.member(), is_leader: true };
     let job = Job::Reinitialize {
         source,

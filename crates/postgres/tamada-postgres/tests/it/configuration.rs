@@ -40,7 +40,7 @@ async fn reload_applies_parameters_and_pg_hba() {
     let mut config = node.config.clone();
     config.parameters.insert("work_mem".into(), "5MB".into());
     config.pg_hba = Some(vec!["host all all 127.0.0.1/32 trust".into()]);
-    node.postgres.reconfigure(config, false).await;
+    node.postgres.configurator().reconfigure(config, false).await;
     node.until("the probe succeeds", |_| true).await;
     let started = std::time::Instant::now();
     while node.sql("SHOW work_mem").await.as_deref() != Some("5MB") {
@@ -89,7 +89,7 @@ async fn names_in_any_case_and_line_breaks_are_kept() {
     .await;
     let mut config = node.config.clone();
     config.parameters.insert("work_mem".into(), json!("3MB"));
-    node.postgres.reconfigure(config, true).await;
+    node.postgres.configurator().reconfigure(config, true).await;
     node.until("the server has reloaded", |_| node.log().contains("\"work_mem\" changed to \"3MB\"")).await;
     assert_eq!(node.sql("SHOW timezone").await.as_deref(), Some("Asia/Tokyo"));
 }

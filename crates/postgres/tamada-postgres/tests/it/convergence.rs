@@ -20,12 +20,12 @@ impl Node {
     /// Changes the configuration as an edit of the cluster's configuration does. `null` removes a parameter.
     pub async fn set_parameters(&mut self, parameters: Value) {
         self.config.parameters.extend(document(parameters));
-        self.postgres.reconfigure(self.config.clone(), false).await;
+        self.postgres.configurator().reconfigure(self.config.clone(), false).await;
     }
 
     pub async fn set_hba(&mut self, lines: &[&str]) {
         self.config.pg_hba = hba(lines);
-        self.postgres.reconfigure(self.config.clone(), false).await;
+        self.postgres.configurator().reconfigure(self.config.clone(), false).await;
     }
 
     /// Runs HA cycles until a new session shows that value.
@@ -70,7 +70,7 @@ async fn a_verification_that_a_shutdown_ends_is_no_lockout() {
     let node = Node::primary("a").await;
     let locker = node.connect().await;
     locker.batch_execute("BEGIN; LOCK pg_file_settings").await.unwrap();
-    let round = tokio::spawn(node.postgres.reconfigure(node.config.clone(), false));
+    let round = tokio::spawn(node.postgres.configurator().reconfigure(node.config.clone(), false));
     while !round.is_finished() && locker.execute("SELECT FROM pg_locks WHERE NOT granted", &[]).await.unwrap() == 0 {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
@@ -131,7 +131,7 @@ async fn a_failed_write_is_shown_and_retried() {
 async fn files_edited_by_hand_are_restored_except_in_pause() {
     let mut node = Node::primary_with("a", |config, _| config.pg_hba = hba(&OPEN)).await;
     let wanted = node.read("pg_hba.conf");
-    node.postgres.set_paused(true);
+    node.postgres.configurator().set_paused(true);
     node.append("postgresql.conf", "work_mem = '9MB'");
     node.append("pg_hba.conf", "local all all trust");
     node.sql("SELECT pg_reload_conf()").await;
@@ -141,7 +141,7 @@ async fn files_edited_by_hand_are_restored_except_in_pause() {
     assert_ne!(node.read("pg_hba.conf"), wanted);
     node.until_shows("work_mem", "9MB").await;
 
-    node.postgres.set_paused(false);
+    node.postgres.configurator().set_paused(false);
     node.until_shows("work_mem", "4MB").await;
     assert_eq!(node.read("pg_hba.conf"), wanted);
     let path = node.config.data_dir.join("pg_hba.conf");

@@ -22,7 +22,7 @@ async fn crash_is_detected_and_the_primary_restarts_quickly() {
 
     let started = Instant::now();
     node.signal(libc::SIGKILL);
-    tokio::time::timeout(TIMEOUT, node.postgres.postmaster_exit()).await.unwrap();
+    tokio::time::timeout(TIMEOUT, node.postgres.process().postmaster_exit()).await.unwrap();
     let facts = node.probe().await;
     assert_eq!((facts.process, facts.state, facts.role), (Process::Absent, State::Running, Role::Primary));
     let DataDir::DataDirInfo(present) = facts.data else { panic!() };
@@ -51,7 +51,7 @@ async fn await_busy(node: &Node) {
 async fn start_fails_with_a_corrupt_pg_control() {
     let node = Node::primary("a").await;
     node.signal(libc::SIGKILL);
-    node.postgres.postmaster_exit().await;
+    node.postgres.process().postmaster_exit().await;
     std::fs::write(node.config.data_dir.join("global/pg_control"), "garbage").unwrap();
     let end = node.run(Job::StartPrimary { timeout: TIMEOUT, sync_names: None }).await;
     assert!(matches!(end, JobEnd::Failed(_)), "{end:?}");
@@ -62,7 +62,7 @@ async fn start_fails_with_a_corrupt_pg_control() {
 async fn single_user_recovery_ends_in_a_clean_shutdown() {
     let node = Node::primary("a").await;
     node.signal(libc::SIGKILL);
-    node.postgres.postmaster_exit().await;
+    node.postgres.process().postmaster_exit().await;
     assert_eq!(node.run(Job::CrashRecovery).await, JobEnd::Done);
     let DataDir::DataDirInfo(present) = node.probe().await.data else { panic!() };
     assert_eq!(present.control.unwrap().state, ControlState::ShutDown);
@@ -91,7 +91,7 @@ async fn single_user_recovery_removes_no_archived_wal() {
     let (node, segment) = primary_with_old_wal().await;
     node.sql("SELECT pg_drop_replication_slot('cdc')").await;
     node.signal(libc::SIGKILL);
-    node.postgres.postmaster_exit().await;
+    node.postgres.process().postmaster_exit().await;
     assert_eq!(node.run(Job::CrashRecovery).await, JobEnd::Done);
     assert!(segment.exists());
 }
@@ -110,7 +110,7 @@ async fn the_first_probe_finds_a_slot_whose_wal_was_removed() {
 async fn reused_pid_is_not_taken_for_the_postmaster() {
     let node = Node::primary("a").await;
     node.signal(libc::SIGKILL);
-    node.postgres.postmaster_exit().await;
+    node.postgres.process().postmaster_exit().await;
     // After a reboot, any process may have that pid.
     let mut unrelated = std::process::Command::new("/bin/sleep").arg("1000").spawn().unwrap();
     let left = node.read("postmaster.pid");
@@ -131,7 +131,7 @@ async fn reused_pid_is_not_taken_for_the_postmaster() {
 async fn a_socket_lock_with_a_reused_pid_is_removed_only_if_it_is_this_servers() {
     let node = Node::primary("a").await;
     node.signal(libc::SIGKILL);
-    node.postgres.postmaster_exit().await;
+    node.postgres.process().postmaster_exit().await;
     assert_eq!(node.run(Job::CrashRecovery).await, JobEnd::Done);
     // A child of the agent never counts as a postmaster, so this is a grandchild. It ends with its input.
     let mut shell = std::process::Command::new("/bin/sh");
@@ -161,7 +161,7 @@ async fn a_socket_lock_with_a_reused_pid_is_removed_only_if_it_is_this_servers()
 async fn a_starting_server_is_not_judged_by_the_pid_file_of_the_crashed_one() {
     let mut node = Node::primary("a").await;
     node.signal(libc::SIGKILL);
-    node.postgres.postmaster_exit().await;
+    node.postgres.process().postmaster_exit().await;
     let (script, real) = (node.dir().join("postgres"), bin_dir().join("postgres"));
     let hold = "case \"$*\" in *-C\\ *) ;; *--port=*) until [ -e $0.go ]; do sleep 0.05; done;; esac";
     tamada_testing::write_script(&script, &format!("#!/bin/sh\n{hold}\nexec {} \"$@\"\n", real.display()));
@@ -183,7 +183,7 @@ async fn crash_recovery_is_not_taken_for_a_promotion() {
     let segment = "SELECT pg_walfile_name(pg_current_wal_insert_lsn())";
     let before = node.sql(segment).await;
     node.signal(libc::SIGKILL);
-    node.postgres.postmaster_exit().await;
+    node.postgres.process().postmaster_exit().await;
     assert_eq!(node.run(Job::StartPrimary { timeout: TIMEOUT, sync_names: None }).await, JobEnd::Done);
     assert!(node.probe().await.probe.live().is_some());
     assert_eq!(node.sql(segment).await, before);

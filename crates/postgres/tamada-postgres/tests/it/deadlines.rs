@@ -232,7 +232,7 @@ async fn a_former_primary_neither_follows_nor_is_cloned_while_its_wal_cannot_be_
 async fn pg_rewind_gets_a_segment_back_that_was_moved() {
     let (a, _) = primary_with_unarchived_wal("a").await;
     let (b, _) = successor_of(&a).await;
-    assert!(b.postgres.checkpoint_after_promote().await.unwrap());
+    assert!(b.postgres.histories().checkpoint_after_promote().await.unwrap());
     let segment = a.sql("CREATE TABLE lost (); SELECT pg_walfile_name(pg_switch_wal())").await.unwrap();
     let system_id = a.sql("SELECT system_identifier FROM pg_control_system()").await.unwrap();
     assert!(matches!(a.run(Job::Stop(fast_stop())).await, JobEnd::Stopped(Some(_))));
@@ -271,7 +271,7 @@ async fn a_standby_that_cannot_copy_its_wal_archives_it_in_spite_of_a_failure_an
         "mkdir {dir}/failed && exit 1; rm -f pg_wal/{recycled}; cp %p {dir}/archive/%f && echo %p >> {dir}/paths"
     );
     config.parameters.insert("archive_command".into(), json!(command));
-    a.postgres.reconfigure(config, false).await;
+    a.postgres.configurator().reconfigure(config, false).await;
     a.postgres.set_role(Role::Replica);
     let standby = Job::StartStandby { upstream: Upstream::None, role: Role::Replica, timeout: None };
     assert_eq!(a.run(standby).await, JobEnd::Done);
@@ -307,7 +307,7 @@ async fn a_step_continues_only_after_the_children_of_a_terminated_script_have_ex
     let script = program(a.dir(), "hangs", "(trap 'sleep 3; touch $0.done; exit' TERM; sleep 600 & wait) & wait");
     let config =
         PostgresConfig { before_stop: Some(script), progress_timeout: Duration::from_secs(1), ..a.config.clone() };
-    a.postgres.reconfigure(config, false).await;
+    a.postgres.configurator().reconfigure(config, false).await;
     assert!(matches!(a.run(Job::Stop(fast_stop())).await, JobEnd::Stopped(_)));
     assert!(a.dir().join("hangs.done").exists());
 }
@@ -418,7 +418,7 @@ async fn a_standby_whose_restore_command_hangs_starts_without_it() {
     assert!(matches!(b.run(Job::Stop(fast_stop())).await, JobEnd::Stopped(_)));
     let mut config = PostgresConfig { progress_timeout: Duration::from_secs(2), ..b.config.clone() };
     config.recovery_conf.insert("restore_command".into(), json!("sleep 600"));
-    b.postgres.reconfigure(config, false).await;
+    b.postgres.configurator().reconfigure(config, false).await;
     let start = Job::StartStandby { upstream: a.upstream(), role: Role::Replica, timeout: None };
     let (end, seen) = run_watched(&b, start.clone()).await;
     assert!(matches!(end, JobEnd::Failed(_)) && seen.contains("as restore_command"), "{end:?}\n{seen}");
@@ -436,6 +436,7 @@ async fn a_standby_that_hangs_in_restore_command_is_stopped_so_that_it_can_strea
     })
     .await;
     b.postgres
+        .configurator()
         .reconfigure(PostgresConfig { progress_timeout: Duration::from_secs(2), ..b.config.clone() }, false)
         .await;
     std::fs::write(b.dir().join("hangs"), "").unwrap();
@@ -460,10 +461,10 @@ async fn a_hook_is_terminated_only_when_it_makes_no_progress() {
         progress_timeout: Duration::from_secs(2),
         ..b.config.clone()
     };
-    b.postgres.reconfigure(with_hook(&hangs), false).await;
+    b.postgres.configurator().reconfigure(with_hook(&hangs), false).await;
     assert_eq!(b.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::PrePromoteRefused);
     // The limit has doubled to 4 s, and this script runs for 6 s.
-    b.postgres.reconfigure(with_hook(&works), false).await;
+    b.postgres.configurator().reconfigure(with_hook(&works), false).await;
     assert_eq!(b.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
     assert!(matches!(b.run(Job::Stop(fast_stop())).await, JobEnd::Stopped(Some(_))));
 }
@@ -475,7 +476,7 @@ async fn a_callback_that_hangs_is_named_until_the_next_event_kills_it() {
     let mut config = a.config.clone();
     config.callbacks.insert("on_stop".into(), program(a.dir(), "hangs", "sleep 600"));
     config.callbacks.insert("on_start".into(), "true".into());
-    a.postgres.reconfigure(config, false).await;
+    a.postgres.configurator().reconfigure(config, false).await;
     assert!(matches!(a.run(Job::Stop(fast_stop())).await, JobEnd::Stopped(Some(_))));
     let is_named = |waiting: &Waiting| waiting.wait == Wait::Callback && waiting.waits_for.contains("sleep");
     a.until("the callback is named", |facts| facts.waits.iter().any(is_named)).await;

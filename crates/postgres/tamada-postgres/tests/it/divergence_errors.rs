@@ -8,7 +8,7 @@ use crate::node::{Node, TIMEOUT, document, fast_stop};
 use crate::rewind::{compared, diverged, rewind_from};
 
 async fn divergence(node: &Node, leader: &Node) -> Divergence {
-    node.postgres.divergence(&leader.upstream(), TIMEOUT).await
+    node.postgres.histories().divergence(&leader.upstream(), TIMEOUT).await
 }
 
 #[tokio::test]
@@ -52,7 +52,7 @@ async fn frozen_side_is_reported_as_unreadable() {
     let agent = b.restarted_agent().await;
     b.signal(libc::SIGSTOP);
     // This agent does not know the timeline yet, and so needs a new connection.
-    let ours = agent.divergence(&a.upstream(), TIMEOUT).await;
+    let ours = agent.histories().divergence(&a.upstream(), TIMEOUT).await;
     assert!(matches!(ours, Divergence::ReadError(ReadError::Local(_))), "{ours:?}");
     b.signal(libc::SIGCONT);
 }
@@ -74,7 +74,7 @@ async fn crashed_standby() -> (Node, Node) {
     let (b, c) = (Node::standby_of(&a, "b").await, Node::standby_of(&a, "c").await);
     assert_eq!(b.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
     b.sql("CREATE TABLE u AS SELECT 3 AS x").await;
-    assert!(b.postgres.checkpoint_after_promote().await.unwrap());
+    assert!(b.postgres.histories().checkpoint_after_promote().await.unwrap());
     b.make_slot(&c).await;
     a.sql("CREATE TABLE t AS SELECT 1 AS x").await;
     c.replays_all_of(&a).await;
@@ -164,13 +164,15 @@ async fn crashed_standby_ignores_a_timeline_that_forked_before_its_end() {
 #[tokio::test]
 async fn crashed_standby_is_compared_after_replay() {
     let (b, c) = crashed_beyond_the_fork().await;
-    let found = b.postgres.divergence(&c.upstream(), TIMEOUT).await;
+    let found = b.postgres.histories().divergence(&c.upstream(), TIMEOUT).await;
     assert!(is_unreplayed(&found), "{found:#?}");
     let alone = Job::StartStandby { upstream: Upstream::None, role: Role::Replica, timeout: None };
     assert_eq!(b.run(alone).await, JobEnd::Done);
     let own_wal = |facts: &PostgresFacts| facts.probe.live().and_then(Live::standby).map(|own| own.local_wal);
     b.until("it has replayed its local WAL", |facts| own_wal(facts) == Some(LocalWal::Replayed)).await;
-    let Divergence::Compared(found) = b.postgres.divergence(&c.upstream(), TIMEOUT).await else { panic!("unread") };
+    let Divergence::Compared(found) = b.postgres.histories().divergence(&c.upstream(), TIMEOUT).await else {
+        panic!("unread")
+    };
     assert!(found.leader_history.is_some_and(|history| found.local_lsn > history.switch_points()[0].lsn));
 }
 

@@ -23,7 +23,7 @@ async fn only_what_is_in_use_counts_and_a_locked_database_keeps_its_result() {
         UPDATE pg_collation SET collversion = '3.4' WHERE collname = 'unused';
         ALTER DATABASE shop SET session_preload_libraries = auto_explain, 'plpgsql.so'";
     shop.batch_execute(harmless).await.unwrap();
-    let healthy = node.postgres.survey(&Default::default(), &Survey::default()).await.unwrap();
+    let healthy = node.postgres.surveyor().survey(&Default::default(), &Survey::default()).await.unwrap();
     assert_eq!((texts(&healthy), &healthy.incomplete), (Vec::new(), &None));
 
     let harmful = "CREATE TABLE t (a text COLLATE absent, b text COLLATE old);
@@ -40,7 +40,7 @@ async fn only_what_is_in_use_counts_and_a_locked_database_keeps_its_result() {
         [["pgoutput", "of_slot"], ["auto_explain", "of_leader"], ["auto_explain", "pg_stat_statements"]]
             .map(|names| names.map(str::to_owned).into());
     let cluster = ClusterLibraries { plugins, leaders_preloads, preloads };
-    let found = node.postgres.survey(&cluster, &healthy).await.unwrap();
+    let found = node.postgres.surveyor().survey(&cluster, &healthy).await.unwrap();
     let expected = [
         "does not preload pg_stat_statements, as another member does",
         "lacks the extension gone",
@@ -57,7 +57,7 @@ async fn only_what_is_in_use_counts_and_a_locked_database_keeps_its_result() {
     assert_eq!((texts(&found), &found.incomplete), (expected.to_vec(), &None));
 
     shop.batch_execute("BEGIN; LOCK pg_class").await.unwrap();
-    let locked = node.postgres.survey(&cluster, &found).await.unwrap();
+    let locked = node.postgres.surveyor().survey(&cluster, &found).await.unwrap();
     assert_eq!(texts(&locked), expected);
     assert_eq!(locked.incomplete.unwrap(), "1 of 3 databases: a system catalog is locked");
     assert!(locked.has_failed);
@@ -74,7 +74,7 @@ async fn only_what_is_in_use_counts_and_a_locked_database_keeps_its_result() {
     let rules = format!("local shop all reject\nhost shop all all reject\n{}", node.read("pg_hba.conf"));
     std::fs::write(node.config.data_dir.join("pg_hba.conf"), rules).unwrap();
     node.sql("SELECT pg_reload_conf()").await;
-    let refused = node.postgres.survey(&cluster, &found).await.unwrap();
+    let refused = node.postgres.surveyor().survey(&cluster, &found).await.unwrap();
     assert_eq!(texts(&refused).contains(&"the data was sorted with 5.6"), is_versioned);
     assert_eq!(refused.incomplete.unwrap(), "1 of 3 databases: PostgreSQL refuses with SQLSTATE 28000");
     assert!(!refused.has_failed);

@@ -103,9 +103,9 @@ async fn failover_slots_are_left_to_postgresql() {
     };
     for _ in 0..2 {
         standby.probe().await;
-        standby.postgres.sync_slots(&plan).await.unwrap();
+        standby.postgres.slots().sync_slots(&plan).await.unwrap();
         standby.probe().await;
-        standby.postgres.sync_logical_slots(&plan).await.unwrap();
+        standby.postgres.slots().sync_logical_slots(&plan).await.unwrap();
     }
     assert!(standby.slot_is("synced").await, "it is neither dropped nor replaced");
     assert_eq!(standby.probe().await.copied_slots, Some(CopiedSlots::default()));
@@ -121,7 +121,7 @@ async fn failover_slots_are_left_to_postgresql() {
 
     promote_while_the_worker_ignores_it(&standby).await;
     standby.probe().await;
-    standby.postgres.sync_slots(&SlotPlan { keep_unknown: false, ..SlotPlan::default() }).await.unwrap();
+    standby.postgres.slots().sync_slots(&SlotPlan { keep_unknown: false, ..SlotPlan::default() }).await.unwrap();
     assert!(standby.slot_is("failover").await, "its consumer finds it");
 }
 
@@ -141,7 +141,7 @@ async fn postgresql_copies_slots_only_while_there_is_a_failover_slot() {
     let unused = SlotPlan { place, has_leader: true, ..SlotPlan::default() };
     let is_on_after = async |plan: &SlotPlan| {
         standby.probe().await;
-        standby.postgres.sync_slots(plan).await.unwrap();
+        standby.postgres.slots().sync_slots(plan).await.unwrap();
         standby.read("postgresql.conf").contains("sync_replication_slots")
     };
     assert!(!is_on_after(&unused).await);
@@ -168,14 +168,14 @@ async fn a_restarted_agent_drops_the_failover_slot_that_was_permanent() {
     leader.sql("SELECT pg_create_logical_replication_slot('users', 'pgoutput', failover => true)").await;
     let plan = SlotPlan { logical: vec![slot("cdc")], ..SlotPlan::default() };
     leader.probe().await;
-    leader.postgres.sync_slots(&plan).await.unwrap();
-    leader.postgres.sync_logical_slots(&plan).await.unwrap();
+    leader.postgres.slots().sync_slots(&plan).await.unwrap();
+    leader.postgres.slots().sync_logical_slots(&plan).await.unwrap();
     assert!(leader.slot_is("failover").await);
     leader.sql("SELECT pg_create_logical_replication_slot('pg_1_sync_2_3', 'pgoutput', failover => true)").await;
     assert_eq!(leader.probe().await.probe.live().unwrap().failover_slots, ["users"], "only PostgreSQL copies these");
     leader.sql("SELECT pg_drop_replication_slot('pg_1_sync_2_3')").await;
 
-    leader.restarted_agent().await.sync_slots(&SlotPlan::default()).await.unwrap();
+    leader.restarted_agent().await.slots().sync_slots(&SlotPlan::default()).await.unwrap();
     assert_eq!(leader.sql("SELECT string_agg(slot_name, ' ') FROM pg_replication_slots").await.unwrap(), "users");
 }
 
@@ -190,7 +190,7 @@ async fn a_permanent_slot_gets_failover_once_every_member_would_copy_it() {
     {
         let plan = SlotPlan { logical: vec![slot("cdc")], defers_failover_flag, ..SlotPlan::default() };
         leader.probe().await;
-        leader.postgres.sync_logical_slots(&plan).await.unwrap();
+        leader.postgres.slots().sync_logical_slots(&plan).await.unwrap();
         assert!(leader.slot_is(state).await, "{state} with {plan:?}");
     }
 }
@@ -213,14 +213,15 @@ async fn synchronized_standby_slots_follows_the_synchronous_standbys() {
         (1, &["1", "DB-2"], "1,db_2"),
     ] {
         let names = SyncNames::new(SyncMethod::Quorum, count, names.iter().map(MemberName::new).collect());
-        leader.postgres.set_sync_names(names).await.unwrap();
+        leader.postgres.standbys().set_sync_names(names).await.unwrap();
         assert_eq!(leader.sql("SHOW synchronized_standby_slots").await.unwrap(), slots);
-        assert_eq!(leader.postgres.upkeep().await.unwrap().server.blocking_slots.join(","), slots);
+        assert_eq!(leader.postgres.inspector().upkeep().await.unwrap().server.blocking_slots.join(","), slots);
     }
 
     let restarted = leader.restarted_agent().await;
     for (manage_synchronized_standby_slots, slots) in [(false, "fixed"), (true, "1,db_2")] {
         restarted
+            .configurator()
             .reconfigure(PostgresConfig { manage_synchronized_standby_slots, ..leader.config.clone() }, false)
             .await;
         assert_eq!(leader.sql("SHOW synchronized_standby_slots").await.unwrap(), slots);

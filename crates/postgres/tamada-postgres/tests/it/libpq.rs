@@ -263,14 +263,14 @@ async fn timelines_are_compared_although_the_leader_rejects_the_rewind_user() {
     }
     b.config.parameters.insert("ssl".into(), "on".into());
     b.config.pg_hba = Some(vec![HBA[0].to_owned(), "host replication all all scram-sha-256".to_owned()]);
-    b.postgres.reconfigure(b.config.clone(), true).await;
+    b.postgres.configurator().reconfigure(b.config.clone(), true).await;
     let started = std::time::Instant::now();
     while b.sql("SHOW ssl").await.as_deref() != Some("on") {
         assert!(started.elapsed() < TIMEOUT, "the leader does not reload");
     }
     a.run(Job::Stop(node::fast_stop())).await;
     let config = PostgresConfig { rewind: Some(node::credentials("rejected")), ..a.config.clone() };
-    a.postgres.reconfigure(config, false).await;
+    a.postgres.configurator().reconfigure(config, false).await;
     let comparison = crate::rewind::compared(&a, &b).await;
     let error = comparison.leader_unready.unwrap();
     assert!(error.contains("with TLS") && error.contains("without TLS"), "{error}");

@@ -17,7 +17,7 @@ async fn probe(node: &Node) -> PostgresFacts {
 /// Waits for the obstacle, and fails if the server is blamed meanwhile.
 async fn expect(node: &Node, obstacle: Option<LoginObstacle>) {
     let found = async {
-        while node.postgres.login_obstacle(true).await.map(|(found, _)| found) != obstacle {
+        while node.postgres.stalls().login_obstacle(true).await.map(|(found, _)| found) != obstacle {
             assert_eq!(fault(&probe(node).await), None);
         }
     };
@@ -50,7 +50,7 @@ async fn only_a_fault_of_the_whole_server_is_a_stall() {
     }
     let [cause, cure] = preload("role all");
     session.simple_query(&cause).await.unwrap();
-    node.postgres.login_obstacle(true).await;
+    node.postgres.stalls().login_obstacle(true).await;
     node.until("it is reported", |facts| fault(facts).is_some_and(|text| text.contains("\"absent\""))).await;
     session.simple_query(&cure).await.unwrap();
     node.until("it has ended", |facts| fault(facts).is_none() && facts.logged_in_at.is_some()).await;
@@ -95,5 +95,5 @@ async fn an_lwlock_deadlock_is_a_stall() {
         result = tokio::time::timeout(TIMEOUT, reported) => result.unwrap(),
     }
     assert_eq!(fault(&probe(&node).await).unwrap(), "every login hangs inside PostgreSQL");
-    node.postgres.stop_now();
+    node.postgres.process().stop_now();
 }

@@ -26,11 +26,11 @@ async fn names_stream_and_become_synchronous(names: impl Iterator<Item = String>
         standby.postgres.change_upstream_by_reload(&primary.upstream(), Role::Replica).await.unwrap();
 
         let names = SyncNames::new(SyncMethod::Quorum, 1, [name.clone()].into());
-        primary.postgres.set_sync_names(names.clone()).await.unwrap();
+        primary.postgres.standbys().set_sync_names(names.clone()).await.unwrap();
         // The next agent learns the value from the file and the server.
         primary.postgres = primary.restarted_agent().await;
         let cluster = Cluster { members: [(name.clone(), Default::default())].into(), ..Cluster::default() };
-        primary.postgres.record_members(&cluster, Duration::from_secs(30));
+        primary.postgres.standbys().record_members(&cluster, Duration::from_secs(30));
         let is_its = |sender: &WalSender| {
             let is_named = sender.application_name == name.application_name() && sender.name_conflict.is_none();
             is_named && sender.slot == Some(name.slot_name()) && sender.sync_state == "quorum"
@@ -66,7 +66,7 @@ async fn standbys_of_many_names_keep_their_connections_and_become_synchronous() 
 async fn a_former_name_lasts_only_as_long_as_the_postmaster() {
     let mut node = Node::primary("a").await;
     let leader = Some(Versioned { version: KeyVersion::new("1"), value: "a".into() });
-    node.postgres.record_members(&Cluster { leader, ..Cluster::default() }, Duration::from_secs(30));
+    node.postgres.standbys().record_members(&Cluster { leader, ..Cluster::default() }, Duration::from_secs(30));
     let record = node.dir().join("data.leader-name");
     assert_eq!(node.until("the name is recorded", |_| record.exists()).await.former_name, None);
     rename(&mut node, "renamed").await;

@@ -21,8 +21,8 @@ async fn a_standby_takes_over_on_a_new_timeline() {
     assert_eq!(facts.role, Role::Primary);
     let RecoveryStatus::Primary { timeline, .. } = facts.probe.live().unwrap().recovery else { panic!("{facts:#?}") };
     assert_eq!(timeline, Timeline::FIRST.next());
-    assert!(standby.postgres.checkpoint_after_promote().await.unwrap());
-    let history = standby.postgres.history_file(timeline).await.unwrap();
+    assert!(standby.postgres.histories().checkpoint_after_promote().await.unwrap());
+    let history = standby.postgres.histories().history_file(timeline).await.unwrap();
     assert_eq!((history.lines.len(), history.lines[0].0), (1, 1));
     assert_eq!(standby.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
 }
@@ -142,7 +142,7 @@ async fn promotion_applies_the_primarys_parameters() {
     for (role, memory) in [("replica", "1MB"), ("primary", "3MB")] {
         config.role_parameters.insert(role.into(), document(json!({"work_mem": memory})));
     }
-    standby.postgres.reconfigure(config, false).await;
+    standby.postgres.configurator().reconfigure(config, false).await;
     let memory = async || standby.sql("SHOW work_mem").await;
     assert_eq!(memory().await.as_deref(), Some("1MB"));
     assert_eq!(standby.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
@@ -158,7 +158,7 @@ async fn pre_promote_can_refuse() {
     let standby = Node::standby_of(&primary, "b").await;
     let mut config = standby.config.clone();
     config.pre_promote = Some("/bin/sh -c 'exit 3'".into());
-    standby.postgres.reconfigure(config, false).await;
+    standby.postgres.configurator().reconfigure(config, false).await;
     assert_eq!(standby.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::PrePromoteRefused);
     assert_eq!(standby.probe().await.role, Role::Replica);
 }
@@ -169,7 +169,7 @@ async fn a_promotion_is_cancelled_while_the_script_runs() {
     let standby = Node::standby_of(&primary, "b").await;
     let mut config = standby.config.clone();
     config.pre_promote = Some("/bin/sleep 1000".into());
-    standby.postgres.reconfigure(config, false).await;
+    standby.postgres.configurator().reconfigure(config, false).await;
     let handle = JobHandle::new(State::Running);
     let (postgres, job_handle) = (standby.postgres.clone(), handle.clone());
     let running = tokio::spawn(async move { postgres.run(Job::Promote { wait: TIMEOUT }, job_handle).await });
@@ -227,9 +227,9 @@ async fn newer_event_kills_the_running_callback() {
     })
     .await;
     let read = |name: &str| std::fs::read_to_string(node.dir().join(name)).unwrap_or_default();
-    node.postgres.fire(tamada_postgres::Callback::OnStart, Role::Primary);
+    node.postgres.callbacks().fire(tamada_postgres::Callback::OnStart, Role::Primary);
     node.until("the first callback runs", |_| read("slow").ends_with('\n')).await;
-    node.postgres.fire(tamada_postgres::Callback::OnStop, Role::Primary);
+    node.postgres.callbacks().fire(tamada_postgres::Callback::OnStop, Role::Primary);
     node.until("the second callback has run", |_| read("log") == "on_stop\n").await;
     let sleeper = read("slow");
     let stat = || std::fs::read_to_string(format!("/proc/{}/stat", sleeper.trim())).unwrap_or_default();

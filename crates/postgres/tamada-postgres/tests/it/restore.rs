@@ -208,7 +208,8 @@ async fn a_recovery_to_data_with_other_roles_sets_the_agents_own() {
     assert_eq!(query_as(&a, &a.config.replication, is_replicator).await.unwrap(), "t");
     query_as(&a, &credentials("rewinder"), "SELECT pg_read_binary_file('PG_VERSION')").await.unwrap();
     assert_eq!(rows(&a).await, "1", "a superuser that was never an agent's keeps its password");
-    let (.., reason) = a.postgres.history_file(Timeline::new(102).unwrap()).await.unwrap().lines.pop().unwrap();
+    let (.., reason) =
+        a.postgres.histories().history_file(Timeline::new(102).unwrap()).await.unwrap().lines.pop().unwrap();
     let last_commit = Recovered::split(&reason).1.and_then(|recovered| recovered.last_commit);
     assert!(last_commit.is_some_and(|at| (before.utc()..after.utc()).contains(&at)), "{reason}");
 }

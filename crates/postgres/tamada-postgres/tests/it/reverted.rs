@@ -41,7 +41,7 @@ async fn reverted() -> (Node, Node) {
 #[tokio::test]
 async fn a_snapshot_that_has_run_again_differs_at_the_same_position() {
     let (a, b) = reverted().await;
-    let found = a.postgres.divergence(&b.upstream(), TIMEOUT).await;
+    let found = a.postgres.histories().divergence(&b.upstream(), TIMEOUT).await;
     assert!(matches!(found, Divergence::ReadError(ReadError::Local(_))), "{found:?}");
     assert_eq!(a.run(Job::CrashRecovery).await, JobEnd::Done);
     let differs = CommonTimeline::Other(Timeline::FIRST);

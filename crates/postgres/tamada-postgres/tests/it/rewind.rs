@@ -16,7 +16,7 @@ pub async fn diverged() -> (Node, Node) {
     assert_eq!(b.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
     a.sql("INSERT INTO t VALUES (2)").await;
     b.sql("CREATE TABLE u AS SELECT 3 AS x").await;
-    assert!(b.postgres.checkpoint_after_promote().await.unwrap());
+    assert!(b.postgres.histories().checkpoint_after_promote().await.unwrap());
     b.make_slot(&a).await;
     (a, b)
 }
@@ -25,7 +25,7 @@ pub async fn diverged() -> (Node, Node) {
 pub async fn compared(node: &Node, leader: &Node) -> Comparison {
     let started = Instant::now();
     loop {
-        match node.postgres.divergence(&leader.upstream(), TIMEOUT).await {
+        match node.postgres.histories().divergence(&leader.upstream(), TIMEOUT).await {
             Divergence::Compared(comparison) => return *comparison,
             Divergence::ReadError(unread) => assert!(started.elapsed() < TIMEOUT, "{unread}"),
         }
@@ -60,13 +60,18 @@ async fn diverged_primary_is_rewound_and_follows() {
     a.config.bin_names.insert("pg_rewind".into(), script.display().to_string());
     a.postgres = a.restarted_agent().await;
     let sees_progress = async {
-        while a.postgres.progress().is_none_or(|it| (it.program.as_str(), it.percent) != ("pg_rewind", Some(100))) {
+        while a
+            .postgres
+            .waits()
+            .progress()
+            .is_none_or(|it| (it.program.as_str(), it.percent) != ("pg_rewind", Some(100)))
+        {
             tokio::time::sleep(std::time::Duration::from_millis(20)).await;
         }
         std::fs::write(script.with_extension("seen"), "").unwrap();
     };
     let rewound = tokio::time::timeout(TIMEOUT, async { tokio::join!(a.run(job(2)), sees_progress).0 }).await;
-    assert_eq!((rewound, a.postgres.progress()), (Ok(JobEnd::Done), None));
+    assert_eq!((rewound, a.postgres.waits().progress()), (Ok(JobEnd::Done), None));
     assert!(!a.dir().join("data.rewind-underway").exists());
     assert!(
         saved_fingerprints(&a).is_some_and(|notes| Some(notes) == saved_fingerprints(&b)),
@@ -151,7 +156,7 @@ async fn history_is_read_from_a_standby_or_without_a_sql_login() {
 
     let mut config = a.config.clone();
     config.rewind = Some(credentials("nobody"));
-    a.postgres.reconfigure(config, false).await;
+    a.postgres.configurator().reconfigure(config, false).await;
     let comparison = compared(&a, &b).await;
     let unready = comparison.leader_unready.unwrap_or_default();
     assert!(unready.contains("cannot query the leader"), "{unready}");
@@ -186,7 +191,7 @@ async fn stale_history_file_is_set_aside() {
     b.postgres.change_upstream_by_reload(&c.upstream(), Role::Replica).await.unwrap();
     b.until("PostgreSQL rejects the stale timeline", |_| b.log().contains("before current recovery point")).await;
     assert_eq!(compared(&b, &c).await.stale_history_file, Some(StaleHistoryFile::Blocks));
-    b.postgres.put_histories_aside().await.unwrap();
+    b.postgres.histories().put_histories_aside().await.unwrap();
     b.until("it is on the timeline", |facts| is_on(facts, 2)).await;
     assert_eq!(compared(&b, &c).await.stale_history_file, None);
 }
@@ -240,7 +245,7 @@ async fn colliding_timelines() -> (Node, Node) {
         }
         assert_eq!(node.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
         node.sql(&format!("INSERT INTO t VALUES ('{row}')")).await;
-        assert!(node.postgres.checkpoint_after_promote().await.unwrap());
+        assert!(node.postgres.histories().checkpoint_after_promote().await.unwrap());
     }
     b.run(Job::Stop(fast_stop())).await;
     (b, c)
@@ -296,7 +301,7 @@ async fn promoted_again(node: &Node) {
     let alone = Job::StartStandby { upstream: Upstream::None, role: Role::Replica, timeout: None };
     assert_eq!(node.run(alone).await, JobEnd::Done);
     assert_eq!(node.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
-    assert!(node.postgres.checkpoint_after_promote().await.unwrap());
+    assert!(node.postgres.histories().checkpoint_after_promote().await.unwrap());
 }
 
 #[tokio::test]
@@ -307,7 +312,7 @@ async fn timelines_with_the_same_fork_differ_in_their_wal() {
     a.run(Job::Stop(fast_stop())).await;
     for node in [&b, &c] {
         assert_eq!(node.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
-        assert!(node.postgres.checkpoint_after_promote().await.unwrap());
+        assert!(node.postgres.histories().checkpoint_after_promote().await.unwrap());
     }
     // b writes more than c.
     b.sql("CREATE TABLE t (x text)").await;
@@ -366,8 +371,8 @@ async fn received_wal_of_another_timeline_is_detected() {
     assert_eq!(of_c.map(|origin| origin.timeline), Some(second));
     assert_ne!(of_b, of_c, "the first records have different timestamps");
     assert_eq!(of_d, of_b, "a standby has its upstream's fingerprint");
-    assert_eq!(d.postgres.timeline_fingerprint(second).await.unwrap(), of_b);
-    assert_eq!(d.postgres.timeline_fingerprint(second.next()).await.unwrap(), None);
+    assert_eq!(d.postgres.wal().timeline_fingerprint(second).await.unwrap(), of_b);
+    assert_eq!(d.postgres.wal().timeline_fingerprint(second.next()).await.unwrap(), None);
     // There was no restartpoint, so `pg_control` still shows timeline 1.
     d.signal(libc::SIGQUIT);
     d.until("it is gone", |facts| facts.process == Process::Absent).await;
@@ -397,7 +402,7 @@ async fn received_wal_of_another_timeline_is_detected() {
     );
     let history = e.config.data_dir.join("pg_wal/00000002.history");
     std::fs::remove_file(history).unwrap();
-    assert_eq!(e.postgres.timeline_fingerprint(second).await.unwrap(), of_b);
+    assert_eq!(e.postgres.wal().timeline_fingerprint(second).await.unwrap(), of_b);
 }
 
 /// The WAL that it needs to become consistent may exist only on the leader.
@@ -408,7 +413,7 @@ async fn standby_that_is_starting_gets_a_new_upstream_or_archive_by_reload() {
     b.run(Job::Stop(fast_stop())).await;
     let mut config = b.config.clone();
     config.recovery_conf.insert("restore_command".into(), "sleep 30".into());
-    b.postgres.reconfigure(config, false).await;
+    b.postgres.configurator().reconfigure(config, false).await;
     let alone = |timeout| Job::StartStandby { upstream: Upstream::None, role: Role::Replica, timeout };
     assert_eq!(b.run(alone(Some(std::time::Duration::from_millis(500)))).await, JobEnd::StillStarting);
     assert_eq!(b.probe().await.state, State::Starting);
@@ -417,7 +422,7 @@ async fn standby_that_is_starting_gets_a_new_upstream_or_archive_by_reload() {
     b.postgres.change_upstream_by_reload(&a.upstream(), Role::Replica).await.unwrap();
     assert_eq!(b.postgres.recovery_match(&a.upstream()).await, RecoveryMatch::Same);
     assert_eq!(b.postgres.recovery_match(&b.upstream()).await, RecoveryMatch::Reload(ConfiguredUpstream::Another));
-    b.postgres.reconfigure(b.config.clone(), false).await;
+    b.postgres.configurator().reconfigure(b.config.clone(), false).await;
     assert_eq!(b.postgres.recovery_match(&a.upstream()).await, RecoveryMatch::Reload(ConfiguredUpstream::Wanted));
     b.signal(libc::SIGQUIT);
     b.until("it is gone", |facts| facts.process == Process::Absent).await;
@@ -428,7 +433,7 @@ async fn rewind_is_postponed_while_the_leader_is_down() {
     let (a, b) = diverged().await;
     a.run(Job::Stop(fast_stop())).await;
     b.run(Job::Stop(fast_stop())).await;
-    let divergence = a.postgres.divergence(&b.upstream(), TIMEOUT).await;
+    let divergence = a.postgres.histories().divergence(&b.upstream(), TIMEOUT).await;
     assert!(matches!(divergence, Divergence::ReadError(ReadError::Leader(_))), "{divergence:?}");
     let end = a.run(Job::Rewind { from: b.upstream(), timeline: None, source_has_checkpointed: true }).await;
     assert!(matches!(end, JobEnd::Deferred(_)), "{end:?}");
@@ -469,7 +474,7 @@ async fn rewind_that_fails_early_leaves_no_marker() {
     let mut config = a.config.clone();
     // The checks of the source pass, but pg_rewind fails before it starts its work.
     config.rewind_options = serde_json::json!(["no-such-option"]);
-    a.postgres.reconfigure(config, false).await;
+    a.postgres.configurator().reconfigure(config, false).await;
     let end = a.run(Job::Rewind { from: b.upstream(), timeline: None, source_has_checkpointed: true }).await;
     assert!(matches!(&end, JobEnd::Failed(why) if why.contains("no-such-option")), "{end:?}");
     assert!(!a.dir().join("data.rewind-underway").exists());
@@ -485,7 +490,7 @@ async fn refused_rewind_is_quoted_and_leaves_the_data_usable() {
     b.sql("GRANT EXECUTE ON FUNCTION pg_ls_dir(text, boolean, boolean), pg_stat_file(text, boolean) TO limited").await;
     let mut config = a.config.clone();
     config.rewind = Some(credentials("limited"));
-    a.postgres.reconfigure(config, false).await;
+    a.postgres.configurator().reconfigure(config, false).await;
     let end = a.run(rewind_from(&b)).await;
     assert!(matches!(&end, JobEnd::Failed(why) if why.contains("permission denied for function")), "{end:?}");
     assert!(!a.dir().join("data.rewind-underway").exists());
@@ -543,7 +548,7 @@ async fn standby_whose_checkpoint_is_not_in_its_history_is_stuck() {
     let mut config = b.config.clone();
     let serves_history = "case %f in 00000002.history) echo '1 0/100060 abandoned' >%p;; *) exit 1;; esac";
     config.recovery_conf.insert("restore_command".into(), serves_history.into());
-    b.postgres.reconfigure(config, false).await;
+    b.postgres.configurator().reconfigure(config, false).await;
     let end = b.run(Job::StartStandby { upstream: a.upstream(), role: Role::Replica, timeout: None }).await;
     assert!(matches!(end, JobEnd::Failed(_)), "{end:?}");
     let stuck = b.probe().await.stuck().cloned();
@@ -597,7 +602,7 @@ async fn data_without_a_checkpoint_on_its_timeline_is_rewound() {
     let start = |upstream| Job::StartStandby { upstream, role: Role::Replica, timeout: None };
     assert_eq!(b.run(start(Upstream::None)).await, JobEnd::Done);
     assert_eq!(c.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
-    assert!(c.postgres.checkpoint_after_promote().await.unwrap());
+    assert!(c.postgres.histories().checkpoint_after_promote().await.unwrap());
     c.make_slot(&b).await;
 
     assert_eq!(b.run(rewind_from(&c)).await, JobEnd::Done);

@@ -19,7 +19,7 @@ async fn the_source_writes_a_record_without_superuser_or_synchronous_standby() {
     b.sql("SELECT pg_reload_conf()").await;
     let mut config = a.config.clone();
     config.rewind = Some(credentials("rewinder"));
-    a.postgres.reconfigure(config, false).await;
+    a.postgres.configurator().reconfigure(config, false).await;
     let next_xid = "SELECT txid_snapshot_xmax(txid_current_snapshot())";
     let before = b.sql(next_xid).await;
     b.sql("SELECT pg_switch_wal()").await;

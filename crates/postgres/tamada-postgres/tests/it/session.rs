@@ -50,7 +50,7 @@ async fn role_and_database_defaults_stop_neither_monitoring_nor_rewind() {
 
     assert_eq!(b.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
     on_a.batch_execute("CREATE TABLE only_on_a AS SELECT 1").await.unwrap();
-    assert!(b.postgres.checkpoint_after_promote().await.unwrap());
+    assert!(b.postgres.histories().checkpoint_after_promote().await.unwrap());
     a.run(Job::Stop(fast_stop())).await;
     let rewind = Job::Rewind { from: b.upstream(), timeline: Timeline::new(2), source_has_checkpointed: false };
     assert_eq!(a.run(rewind).await, JobEnd::Done);
@@ -109,7 +109,7 @@ async fn the_agent_announces_the_end_of_its_sessions() {
     })
     .await;
     probe(&node).await;
-    node.postgres.upkeep().await.unwrap();
+    node.postgres.inspector().upkeep().await.unwrap();
     node.run(Job::Stop(fast_stop())).await;
     let log = node.log();
     assert!(log.contains("DEBUG") && log.contains("database system is shut down"), "{log}");

@@ -27,10 +27,10 @@ async fn slots_follow_the_plan() {
         ignore,
         ..SlotPlan::default()
     };
-    assert!(node.postgres.sync_slots(&plan).await.unwrap(), "the slot b is new");
+    assert!(node.postgres.slots().sync_slots(&plan).await.unwrap(), "the slot b is new");
     assert_eq!(names(&node).await, "b backup unknown");
     plan.keep_unknown = false;
-    node.postgres.sync_slots(&plan).await.unwrap();
+    node.postgres.slots().sync_slots(&plan).await.unwrap();
     assert_eq!(names(&node).await, "b backup");
     let live = node.probe().await;
     assert_eq!(live.probe.live().unwrap().slots.len(), 2);
@@ -46,11 +46,11 @@ async fn refused_logical_slot_is_pending_until_it_leaves_the_plan() {
         let slot = LogicalSlot { name: name.into(), database: database.into(), plugin: "pgoutput".into(), lsn: None };
         let plan = SlotPlan { logical: vec![slot], ..SlotPlan::default() };
         node.probe().await;
-        assert!(!node.postgres.sync_logical_slots(&plan).await.unwrap());
+        assert!(!node.postgres.slots().sync_logical_slots(&plan).await.unwrap());
         let pending = node.probe().await.pending_configuration;
         assert!(pending.len() == 1 && pending[&format!("slots.{name}")].contains(cause), "{pending:?}");
     }
-    node.postgres.sync_logical_slots(&SlotPlan::default()).await.unwrap();
+    node.postgres.slots().sync_logical_slots(&SlotPlan::default()).await.unwrap();
     assert!(node.probe().await.pending_configuration.is_empty());
 }
 
@@ -66,11 +66,11 @@ async fn member_on_another_history_gets_no_slot() {
         named("unknown", ConsumerHistory::Unknown),
     ];
     let plan = SlotPlan { wanted, ..SlotPlan::default() };
-    node.postgres.sync_slots(&plan).await.unwrap();
+    node.postgres.slots().sync_slots(&plan).await.unwrap();
     assert_eq!(names(&node).await, "ours");
     // An existing slot is kept.
     node.sql("SELECT pg_create_physical_replication_slot('unknown')").await;
-    node.postgres.sync_slots(&plan).await.unwrap();
+    node.postgres.slots().sync_slots(&plan).await.unwrap();
     assert_eq!(names(&node).await, "ours unknown");
 }
 
@@ -78,16 +78,16 @@ async fn member_on_another_history_gets_no_slot() {
 async fn slots_of_members_streaming_elsewhere_advance() {
     let node = Node::primary("a").await;
     let plan = |lsn| SlotPlan { wanted: vec![wanted("b", SlotConsumer::Elsewhere, lsn)], ..SlotPlan::default() };
-    node.postgres.sync_slots(&plan(None)).await.unwrap();
+    node.postgres.slots().sync_slots(&plan(None)).await.unwrap();
     let at = "SELECT restart_lsn FROM pg_replication_slots";
     let before = Lsn::parse(&node.sql(at).await.unwrap()).unwrap();
     node.sql("CREATE TABLE t AS SELECT generate_series(1, 1000) AS x").await;
     let now = Lsn::parse(&node.sql("SELECT pg_current_wal_flush_lsn()").await.unwrap()).unwrap();
     assert!(now > before);
-    node.postgres.sync_slots(&plan(Some(now))).await.unwrap();
+    node.postgres.slots().sync_slots(&plan(Some(now))).await.unwrap();
     assert_eq!(Lsn::parse(&node.sql(at).await.unwrap()), Some(now));
     // A target past the end of the WAL is not an error.
-    node.postgres.sync_slots(&plan(Some(Lsn::new(now.bytes() * 2)))).await.unwrap();
+    node.postgres.slots().sync_slots(&plan(Some(Lsn::new(now.bytes() * 2)))).await.unwrap();
 }
 
 #[tokio::test]
@@ -95,12 +95,12 @@ async fn failed_creation_does_not_block_other_slots() {
     let few = |config: &mut PostgresConfig| drop(config.parameters.insert("max_replication_slots".into(), "5".into()));
     let node = Node::primary_with("a", |config, _| few(config)).await;
     let mut wanted: Vec<_> = ["b", "c", "d", "e", "z"].map(|name| wanted(name, SlotConsumer::Elsewhere, None)).into();
-    node.postgres.sync_slots(&SlotPlan { wanted: wanted.clone(), ..SlotPlan::default() }).await.unwrap();
+    node.postgres.slots().sync_slots(&SlotPlan { wanted: wanted.clone(), ..SlotPlan::default() }).await.unwrap();
     node.sql("CREATE TABLE t AS SELECT generate_series(1, 1000) AS x").await;
     let now = Lsn::parse(&node.sql("SELECT pg_current_wal_flush_lsn()").await.unwrap());
     wanted[4].lsn = now;
     wanted.insert(0, WantedSlot { name: "one_too_many".into(), ..wanted[0].clone() });
-    let created = node.postgres.sync_slots(&SlotPlan { wanted, ..SlotPlan::default() }).await.unwrap();
+    let created = node.postgres.slots().sync_slots(&SlotPlan { wanted, ..SlotPlan::default() }).await.unwrap();
     assert!(!created, "a slot that was refused must not start one HA cycle after the other");
     assert_eq!(names(&node).await, "b c d e z");
     let at = node.sql("SELECT restart_lsn FROM pg_replication_slots WHERE slot_name = 'z'").await;
@@ -120,9 +120,9 @@ fn cdc(lsn: Option<Lsn>) -> LogicalSlot {
 impl Node {
     async fn keep_slots(&self, plan: &SlotPlan) {
         self.probe().await;
-        self.postgres.sync_slots(plan).await.unwrap();
+        self.postgres.slots().sync_slots(plan).await.unwrap();
         self.probe().await;
-        let round = self.postgres.sync_logical_slots(plan);
+        let round = self.postgres.slots().sync_logical_slots(plan);
         tokio::time::timeout(TIMEOUT, round).await.expect("decoding does not block").unwrap();
     }
 
@@ -223,8 +223,8 @@ async fn a_copied_logical_slot_misses_nothing_after_a_promotion() {
     let leftover = |facts: &PostgresFacts| facts.probe.live().unwrap().slots.iter().any(|slot| slot.xmin.is_some());
     let left = |facts: &PostgresFacts| !facts.probe.live().unwrap().slots.iter().any(|slot| slot.active);
     assert!(leftover(&leader.until("the standby has disconnected", left).await));
-    leader.postgres.sync_slots(&plan(SlotConsumer::Absent)).await.unwrap();
+    leader.postgres.slots().sync_slots(&plan(SlotConsumer::Absent)).await.unwrap();
     assert!(leftover(&leader.probe().await));
-    leader.postgres.sync_slots(&plan(SlotConsumer::Elsewhere)).await.unwrap();
+    leader.postgres.slots().sync_slots(&plan(SlotConsumer::Elsewhere)).await.unwrap();
     assert!(!leftover(&leader.probe().await));
 }

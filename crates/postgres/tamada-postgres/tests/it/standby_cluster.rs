@@ -65,7 +65,8 @@ async fn sites_swap_roles_through_the_archive_without_a_rewind() {
     second.sql("INSERT INTO t VALUES (3)").await;
     first.replays_all_of(&second).await;
     assert_eq!(count(&first).await.as_deref(), Some("3"));
-    let found = first.postgres.divergence(&Upstream::Remote(remote(&second).into()), Duration::from_secs(60)).await;
+    let found =
+        first.postgres.histories().divergence(&Upstream::Remote(remote(&second).into()), Duration::from_secs(60)).await;
     let Divergence::Compared(facts) = found else { panic!("{found:?}") };
     assert_eq!((facts.leader_unready, facts.leader_timeline), (None, facts.local_timeline));
 }
@@ -126,7 +127,11 @@ async fn a_promotion_gives_up_its_only_source_of_wal_after_progress_timeout() {
     let archive = Upstream::Remote(RemoteMember { restore_command, ..RemoteMember::default() }.into());
     let copy = Job::Clone { source: CloneSource::Remote(remote(&first).into()), then_follow: archive.clone() };
     assert_eq!(second.run(copy).await, JobEnd::Done);
-    second.postgres.reconfigure(PostgresConfig { progress_timeout: limit, ..second.config.clone() }, false).await;
+    second
+        .postgres
+        .configurator()
+        .reconfigure(PostgresConfig { progress_timeout: limit, ..second.config.clone() }, false)
+        .await;
     std::fs::write(second.dir().join("hangs"), "").unwrap();
 
     let has_limit = |waiting: &Waiting| waiting.waits_for.contains("restore_command") && waiting.limit == Some(limit);

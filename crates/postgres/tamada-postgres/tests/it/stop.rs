@@ -93,7 +93,7 @@ async fn session(node: &Node) -> (tokio_postgres::Client, i32) {
 async fn shut_down_between_two_requests<T>(shut_down: impl AsyncFnOnce(&Node) -> T) -> (Node, T) {
     let node = Node::primary_with("a", |config, _| config.synchronous_mode = SynchronousMode::On).await;
     node.sql("CREATE TABLE t (id int PRIMARY KEY); CREATE UNLOGGED TABLE kept AS SELECT 1").await;
-    node.postgres.set_sync_names(SyncNames::new(SyncMethod::Quorum, 1, ["b".into()].into())).await.unwrap();
+    node.postgres.standbys().set_sync_names(SyncNames::new(SyncMethod::Quorum, 1, ["b".into()].into())).await.unwrap();
     // The checkpointer tells the sessions that commits wait.
     node.sql("CHECKPOINT").await;
     let mut requests = Vec::new();
@@ -201,9 +201,9 @@ async fn frozen_server_is_killed_after_the_timeout() {
 #[tokio::test]
 async fn fencing_does_not_block() {
     let node = Node::primary("a").await;
-    node.postgres.stop_now();
-    tokio::time::timeout(TIMEOUT, node.postgres.postmaster_exit()).await.unwrap();
-    node.postgres.stop_now();
+    node.postgres.process().stop_now();
+    tokio::time::timeout(TIMEOUT, node.postgres.process().postmaster_exit()).await.unwrap();
+    node.postgres.process().stop_now();
 }
 
 /// A frozen postmaster ignores SIGQUIT, and its backends would keep committing.
@@ -212,8 +212,8 @@ async fn fencing_kills_a_frozen_postmaster() {
     let node = Node::primary("a").await;
     assert!(Node::is_primary(&node.probe().await));
     node.signal(libc::SIGSTOP);
-    node.postgres.stop_now();
-    tokio::time::timeout(TIMEOUT, node.postgres.postmaster_exit()).await.unwrap();
+    node.postgres.process().stop_now();
+    tokio::time::timeout(TIMEOUT, node.postgres.process().postmaster_exit()).await.unwrap();
     assert_eq!(node.probe().await.process, Process::Absent);
 }
 
@@ -239,7 +239,7 @@ async fn a_restart_brings_new_parameters_into_force() {
     let before = node.pid();
     let mut config = node.config.clone();
     config.parameters.insert("max_connections".into(), 60.into());
-    node.postgres.reconfigure(config, false).await;
+    node.postgres.configurator().reconfigure(config, false).await;
     let facts = node
         .until("the server says a restart is pending", |facts| facts.pending_restart.contains_key("max_connections"))
         .await;

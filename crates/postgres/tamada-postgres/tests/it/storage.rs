@@ -47,7 +47,7 @@ pub async fn use_method(node: &Node, section: Value) {
     let mut config = node.config.clone();
     config.create_replica_methods = vec!["own".into()];
     config.methods.insert("own".into(), document(section));
-    node.postgres.reconfigure(config, false).await;
+    node.postgres.configurator().reconfigure(config, false).await;
 }
 
 fn basebackup_script(primary: &Node) -> String {
@@ -141,7 +141,7 @@ async fn volumes_survive_clone_failed_reinit_and_reinit() {
     // Without the options, the links alone say where WAL and tablespace belong.
     let mut config = node.config.clone();
     config.basebackup = primary.config.basebackup.clone();
-    node.postgres.reconfigure(config, false).await;
+    node.postgres.configurator().reconfigure(config, false).await;
     assert_eq!(node.run(clone_from(&primary)).await, JobEnd::Done);
     assert_runs_on_volumes(&node).await;
     assert_eq!(node.read("server.key"), "b's");
@@ -186,7 +186,7 @@ async fn an_interrupted_basebackup_does_not_block_the_next() {
     fs::rename(node.dir().join("ts"), node.dir().join("ts-before")).unwrap();
     let mut slow = node.config.clone();
     slow.basebackup.as_array_mut().unwrap().push(json!({"max-rate": "32k"}));
-    node.postgres.reconfigure(slow, false).await;
+    node.postgres.configurator().reconfigure(slow, false).await;
     interrupt(&node, clone_from(&primary), &node.dir().join("ts").join(version)).await;
     for name in names(&node.dir().join("ts-before")) {
         fs::rename(node.dir().join("ts-before").join(&name), node.dir().join("ts").join(name)).unwrap();
@@ -206,7 +206,7 @@ async fn files_of_another_cluster_are_named_and_not_removed() {
 
     let mut config = node.config.clone();
     config.basebackup = json!([{"waldir": primary.config.data_dir.join("pg_wal")}]);
-    node.postgres.reconfigure(config, false).await;
+    node.postgres.configurator().reconfigure(config, false).await;
     let end = node.run(clone_from(&primary)).await;
     assert!(matches!(&end, JobEnd::Failed(why) if why.contains("/pg_wal/0000")), "{end:?}");
 
@@ -261,7 +261,7 @@ async fn a_method_that_fails_with_keep_data_removes_nothing() {
     assert!(node.config.data_dir.join("base/1").exists());
     let facts = node.restarted_agent().await.probe(ProbeOptions { leader_timeline: None, timeout: TIMEOUT }).await;
     assert_eq!(facts.data, DataDir::Empty);
-    node.postgres.reconfigure(node.config.clone(), false).await;
+    node.postgres.configurator().reconfigure(node.config.clone(), false).await;
     assert_eq!(node.run(clone_from(&primary)).await, JobEnd::Done);
 }
 
@@ -280,7 +280,7 @@ async fn host_files_survive_a_rewind_and_its_interruption() {
         assert_eq!(primary.run(alone).await, JobEnd::Done);
         assert_eq!(primary.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
     }
-    assert!(primary.postgres.checkpoint_after_promote().await.unwrap());
+    assert!(primary.postgres.histories().checkpoint_after_promote().await.unwrap());
     write(primary.config.data_dir.join("server.key"), "a's");
     write(primary.config.data_dir.join("log/a.log"), "a's");
     write(node.config.data_dir.join("server.key"), "b's");

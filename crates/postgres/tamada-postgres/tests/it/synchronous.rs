@@ -32,7 +32,7 @@ async fn checkpointer_applies_sync_names_during_a_slow_checkpoint() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     let names = only_b();
-    node.postgres.set_sync_names(names.clone()).await.unwrap();
+    node.postgres.standbys().set_sync_names(names.clone()).await.unwrap();
     let waits = |facts: &PostgresFacts| {
         let synchronous = &facts.probe.live().unwrap().synchronous;
         synchronous.names == names && synchronous.checkpointer_idle
@@ -54,7 +54,7 @@ async fn probe_reports_a_change_of_sync_names_in_progress() {
     assert_eq!(sync_state(&node.probe().await), (SyncNames::off(), PendingNames::Nothing));
     node.signal(libc::SIGSTOP);
     let postgres = node.postgres.clone();
-    let change = tokio::spawn(async move { postgres.set_sync_names(only_b()).await });
+    let change = tokio::spawn(async move { postgres.standbys().set_sync_names(only_b()).await });
     node.until("the change has begun", |facts| sync_state(facts) == (SyncNames::off(), PendingNames::BeingWritten))
         .await;
     node.signal(libc::SIGCONT);
@@ -71,7 +71,7 @@ async fn a_standby_reports_sync_names_that_differ_from_the_file() {
     node.sql("ALTER SYSTEM SET synchronous_standby_names = 'b'").await;
     node.sql("SELECT pg_reload_conf()").await;
     node.until("the standby shows the value", |facts| sync_state(facts) == (only_b(), PendingNames::NotReloaded)).await;
-    node.postgres.set_sync_names(only_b()).await.unwrap();
+    node.postgres.standbys().set_sync_names(only_b()).await.unwrap();
     assert_eq!(sync_state(&node.probe().await), (only_b(), PendingNames::Nothing));
 }
 
@@ -85,10 +85,10 @@ async fn probe_reports_sync_names_that_differ_from_the_file() {
         sync_state(facts) == (only_c.clone(), PendingNames::NotReloaded)
     })
     .await;
-    let refused = node.postgres.set_sync_names(only_b()).await;
+    let refused = node.postgres.standbys().set_sync_names(only_b()).await;
     assert!(matches!(refused, Err(PgError::Misconfigured(_))), "{refused:?}");
     assert_eq!(sync_state(&node.probe().await), (only_c.clone(), PendingNames::NotReloaded));
-    node.postgres.set_sync_names(only_c.clone()).await.unwrap();
+    node.postgres.standbys().set_sync_names(only_c.clone()).await.unwrap();
     assert_eq!(sync_state(&node.probe().await), (only_c, PendingNames::Nothing));
 }
 
@@ -98,11 +98,11 @@ async fn no_standby_is_named_until_diverged_standbys_are_shut_out() {
     a.sql("ALTER FUNCTION pg_switch_wal RENAME TO hidden").await;
     let c = Node::standby_with(&a, "c", |config, _| config.synchronous_mode = SynchronousMode::On).await;
     c.sql("SELECT pg_promote()").await;
-    let error = c.postgres.set_sync_names(only_b()).await.unwrap_err();
+    let error = c.postgres.standbys().set_sync_names(only_b()).await.unwrap_err();
     assert!(error.with_causes().contains("pg_switch_wal"), "{error:?}");
     assert!(!c.read("postgresql.conf").contains("synchronous_standby_names = 'b'"));
 
     c.sql("ALTER FUNCTION hidden RENAME TO pg_switch_wal").await;
-    c.postgres.set_sync_names(only_b()).await.unwrap();
+    c.postgres.standbys().set_sync_names(only_b()).await.unwrap();
     assert!(c.read("postgresql.conf").contains("synchronous_standby_names = 'b'"));
 }

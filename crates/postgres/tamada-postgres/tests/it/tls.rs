@@ -50,7 +50,7 @@ async fn compare_with(leader: &Node, mode: &str, root: &Path) -> Result<Comparis
     })
     .await;
     client.run(Job::Stop(crate::node::fast_stop())).await;
-    match client.postgres.divergence(&leader.upstream(), crate::node::TIMEOUT).await {
+    match client.postgres.histories().divergence(&leader.upstream(), crate::node::TIMEOUT).await {
         Divergence::Compared(comparison) => Ok(*comparison),
         Divergence::ReadError(unread) => Err(unread.to_string()),
     }

@@ -31,7 +31,7 @@ async fn aged_primary() -> Node {
 async fn the_agent_neither_blocks_logins_nor_logs_a_password() {
     let node = aged_primary().await;
     let names = SyncNames::new(SyncMethod::Priority, 1, [MemberName::new("b")].into());
-    node.postgres.set_sync_names(names).await.unwrap();
+    node.postgres.standbys().set_sync_names(names).await.unwrap();
     assert_eq!(node.sql("SELECT 1").await.as_deref(), Some("1"));
 
     assert_eq!(node.run(Job::PostBootstrap).await, JobEnd::Done);
@@ -60,7 +60,7 @@ async fn holders_are_listed_by_age_and_the_members_space_is_measured() {
         .await
         .unwrap();
 
-    let found = node.postgres.upkeep().await.unwrap().server.wraparound.unwrap();
+    let found = node.postgres.inspector().upkeep().await.unwrap().server.wraparound.unwrap();
     let pid: String = writer.query_one("SELECT pg_backend_pid()::text", &[]).await.unwrap().get(0);
     let holders: Vec<_> = found.holders.iter().take(3).map(|it| (it.kind, it.name.as_str())).collect();
     assert_eq!(holders, [(HolderKind::Slot, "feed"), (HolderKind::Prepared, "order"), (HolderKind::Session, &pid)]);
