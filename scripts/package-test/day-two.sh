@@ -62,9 +62,11 @@ run_as_printed() { # HEADING [PAGE]
       *) $run_line db1 "$line" ;;
     esac
     cat "$work/output" >>"$work/printed"
+    record_as_run "$1" <<<"$line"
   done < <(commands_under "$@")
-  commands_under "$@" >>"$work/commands-run"
 }
+
+record_as_run() { awk -v heading="$1" '{ print heading "\t" $0 }' >>"$work/commands-run"; } # HEADING <COMMANDS
 
 copy_renewed() { # NAME
   local home=$work/${container[$1]}/root/root
@@ -159,8 +161,12 @@ switch_over() { # OPTIONS
   settle db1 $((${#members[@]} - 1))
 }
 
+by_section() { sort --stable --field-separator=$'\t' --key=1,1; }
+
+# A scenario may take the sections in any order, but the commands of a section only in the page's.
 ran_every_command_of() { # PAGE
-  diff <(sed -n '/^```sh/,/^```$/p' "$1" | grep -v '^```' | sort) <(sort "$work/commands-run") || fail "$1 has other commands."
+  awk '/^#/ { sub(/^#+ /, ""); heading = $0 } /^```/ { code = $0 == "```sh"; next } code { print heading "\t" $0 }' "$1" |
+    by_section | diff - <(by_section <"$work/commands-run") || fail "$1 has other commands, or another order."
   : >"$work/commands-run"
 }
 
@@ -174,7 +180,7 @@ follow_the_configuration_page() {
   [ "$(sql db1 'show effective_io_concurrency') $(sql db2 'show work_mem')" = '200 32MB' ] || fail "A change is not in force."
 
   quietly db1 'tamadactl edit-config --force -p work_mem=lots'
-  commands_under 'See what is not in force' $configuration_page >>"$work/commands-run"
+  commands_under 'See what is not in force' $configuration_page | record_as_run 'See what is not in force'
   await "doctor reports the value on both members" reports_the_invalid_value
   quietly db1 'tamadactl apply cluster.yml'
   ran_every_command_of $configuration_page
@@ -229,9 +235,9 @@ replace_dead_hosts() {
 
 # The two members are the only voters by now, so the leader may demote itself before it stops.
 leave_tamada() {
-  local host=db1
+  local host=db1 heading='Register the database with Debian'
   run_as_printed 'Leave Tamada'
-  commands_under 'Register the database with Debian' | tee -a "$work/commands-run" >"$work/$host/root/root/leave"
+  commands_under "$heading" | tee "$work/$host/root/root/leave" | record_as_run "$heading"
   quietly_on_terminal "$host" 'cd /; bash -e /root/leave'
   quietly "$host" 'apt remove tamada'
   power_off "$host"
@@ -249,7 +255,7 @@ day_two() {
   : >"$work/commands-run"
   follow_the_configuration_page
   follow_the_security_page
-  commands_under 'Day two' >"$work/commands-run"
+  commands_under 'Day two' | record_as_run 'Day two'
 
   task 'Allow or remove clients' 1
   printed 10.20.0.0/24
