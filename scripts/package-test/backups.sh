@@ -7,25 +7,6 @@
 # The first command of a page of the manual that matches the pattern.
 manual() { sed -n '/^ *```sh/,/^ *```$/p' "docs/operate/$1.md" | grep -E -m 1 -- "$2"; }
 
-# Like `on_terminal`, but types each `y` only once its question is there: the echo of an early one lands in another line.
-confirming() { # HOST COMMAND
-  local command answered=0 screen=$work/screen
-  printf -v command %q "stty cols 100 rows 200; $2"
-  quietly "$1" 'mkfifo keys'
-  : >"$screen"
-  on "$1" "TERM=xterm NO_COLOR=1 PAGER=cat SHELL=/bin/bash timeout 900 script --quiet --return --command $command /dev/null 0<>keys" >"$screen" &
-  while kill -0 $! 2>/dev/null; do
-    if [ "$(grep -cF '[y/N]' "$screen")" -gt $answered ]; then
-      quietly "$1" 'echo y >keys'
-      answered=$((answered + 1))
-    fi
-    sleep 0.2
-  done
-  quietly "$1" 'rm keys'
-  tr -d '\r' <"$screen" | transcribe >"$work/output"
-  wait $! || fail "On $1, \`$2\` failed: $(<"$work/output")"
-}
-
 # Creates the table `orders`, and drops it by mistake. Sets `moment` to a time in between.
 drop_the_orders() {
   settle db1 1
@@ -53,7 +34,7 @@ provide_repository_and_programs() { # HOST
 
 set_up_backups() {
   local page=docs/operate/backups.md heading
-  confirming db1 "$(manual backups 'setup --repo /')"
+  quietly_on_terminal db1 "$(manual backups 'setup --repo /')" y
   for heading in 'Verify a backup' 'Take a backup now' 'List the backups'; do
     quietly_on_terminal db1 "$(commands_under "$heading" $page)"
   done
@@ -74,8 +55,8 @@ upgrade_to_18() {
   local host
   for host in db1 db2; do quietly "$host" "ln -s $cache/postgresql-18 /usr/lib/postgresql/18"; done
   quietly_on_terminal db1 "$(manual major-upgrade --check)"
-  confirming db1 "$(manual major-upgrade 'upgrade --to 18$')"
-  confirming db1 "$(manual major-upgrade --finalize)"
+  quietly_on_terminal db1 "$(manual major-upgrade 'upgrade --to 18$')" y
+  quietly_on_terminal db1 "$(manual major-upgrade --finalize)" y
   settle db1 1
   for host in db1 db2; do expect "$host" "sudo -u postgres psql -c 'select version()'" 'PostgreSQL 18'; done
   has_own_memory db1 db2

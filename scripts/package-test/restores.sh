@@ -22,11 +22,11 @@ a_point_in_time_recovery() {
   command=$(at_the_moment point-in-time-recovery --target-time)
   quietly_on_terminal db1 "$command --dry-run"
   expect db1 "printf '%s\n' y n | $command" 'was not promoted'
-  confirming db1 "$(manual point-in-time-recovery --abort)"
+  quietly_on_terminal db1 "$(manual point-in-time-recovery --abort)" y
   settle db1 1
   [ -z "$(sql "$leader" "select to_regclass('orders')")" ] || fail "The abort has not brought the present data back."
   healthy db1
-  confirming db1 "$command"
+  quietly_on_terminal db1 "$command" y
   settle db1 1
   has_the_orders "$leader"
   healthy db1
