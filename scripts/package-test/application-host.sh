@@ -12,18 +12,11 @@ application_connects() { # ADDRESS OF THE PRIMARY
 }
 
 prepare_application_host() {
-  local host
   create app1 5
   boot app1
   hosts+=(app1)
-  for host in db1 db2 db3; do quietly "$host" 'apt install ./tamada_*.deb postgresql'; done
   quietly app1 'apt install ./tamada_*.deb postgresql-client-15; ! id postgres && ! ls /usr/lib/postgresql/*/bin/postgres'
-  quietly db1 'tamada init --name main db1=10.0.0.1 db2=10.0.0.2 --witness 10.0.0.3 --vip 10.0.0.10/24'
-  for host in db1 db2 witness; do
-    copy "${container[$host]}" "$host"
-    quietly "${container[$host]}" "tamada init install --start $host"
-  done
-  settle db1 1
+  make_a_cluster
   sql "$leader" "create user app password 'change me'" >/dev/null
 }
 

@@ -121,6 +121,23 @@ EOF
   await "the client commits" has_committed_since 0
 }
 
+install_the_generated_hosts() {
+  local host
+  for host in db1 db2 witness; do
+    copy "${container[$host]}" "$host"
+    quietly "${container[$host]}" "tamada init install --start $host"
+  done
+  settle db1 1
+}
+
+# Two databases, a witness and a virtual IP.
+make_a_cluster() {
+  local host
+  for host in db1 db2 db3; do quietly "$host" 'apt install ./tamada_*.deb postgresql'; done
+  run_as_printed 'Day two'
+  install_the_generated_hosts
+}
+
 # The cluster has switched over and lost its leader's host before the first task.
 make_a_cluster_with_a_past() {
   local host lost
@@ -128,13 +145,8 @@ make_a_cluster_with_a_past() {
   create app 5
   for host in db4 app; do boot "$host"; done
   on db4 'echo 127.0.1.1 db4 >>/etc/hosts'
-  for host in "${hosts[@]}" db4 app; do quietly "$host" 'apt install ./tamada_*.deb postgresql'; done
-  run_as_printed 'Day two'
-  for host in db1 db2 witness; do
-    copy "${container[$host]}" "$host"
-    quietly "${container[$host]}" "tamada init install --start $host"
-  done
-  settle db1 1
+  for host in db4 app; do quietly "$host" 'apt install ./tamada_*.deb postgresql'; done
+  make_a_cluster
   await "the switchover succeeds" on db1 'tamadactl switchover --force | grep Successfully'
   settle db1 1
   # A new leader can drop the former one from `sync` for a moment, until it has read that it runs again.

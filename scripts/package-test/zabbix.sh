@@ -20,11 +20,7 @@ make_a_cluster_for_zabbix() {
   done
   quietly db3 'apt install ./tamada_*.deb'
   quietly db1 "$(zabbix_commands Zabbix) --backup-repo /mnt/backup"
-  for host in db1 db2 witness; do
-    copy "${container[$host]}" "$host"
-    quietly "${container[$host]}" "tamada init install --start $host"
-  done
-  settle db1 1
+  install_the_generated_hosts
   quietly db1 'tamadactl backups setup --repo /mnt/backup'
   settle db1 1
   await "the leader has the virtual IP" has_vip "$leader"
