@@ -113,8 +113,6 @@ application_host() {
   lost=$leader
   power_off app1
   power_off "$lost"
-  # The network namespace outlives the container.
-  ip -n "$lost" address flush to 10.0.0.10
   boot app1
   await "the application reaches a new primary" on app1 "$(commands_under Connect $application_page)"
   boot "$lost"

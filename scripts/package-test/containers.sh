@@ -121,6 +121,8 @@ power_off() { # HOST
   pid=$(<"$work/$1/pid")
   kill -KILL "$pid"
   await "$1 is off" test ! -e "/proc/$pid"
+  # The network namespace outlives the container, and would keep the virtual IP.
+  ip -n "$1" address flush to 10.0.0.10
 }
 
 create() { # HOST NUMBER

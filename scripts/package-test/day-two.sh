@@ -154,8 +154,6 @@ make_a_cluster_with_a_past() {
   lost=$leader
   power_off "$lost"
   await "the other member has the virtual IP" has_vip "$(other_than "$lost")"
-  # The network namespace outlives the container.
-  ip -n "$lost" address flush to 10.0.0.10
   boot "$lost"
   settle db1 1
   has_own_memory db1 db2
@@ -313,7 +311,6 @@ day_two() {
 
   # A host that was removed while it was off stays out, and systemd does not restart its agent.
   power_off db4
-  ip -n db4 address flush to 10.0.0.10
   await "db3 is no longer listed" on db1 '! tamadactl list | grep db3'
   settle db1 1
   quietly db1 'tamadactl member remove db3 --force'

@@ -103,8 +103,6 @@ follow_the_quick_start() {
 
   lost=$leader survivor=$(other_than "$leader")
   power_off "$lost"
-  # The network namespace outlives the container.
-  ip -n "$lost" address flush to 10.0.0.10
   await "a client reaches a new primary" on "$survivor" "$(quick_start PGPASSWORD)"
   await "$lost is no longer listed" is_complete "$survivor" 0
   quietly_on_terminal "$survivor" "$(quick_start 'tamadactl list')"

@@ -59,8 +59,6 @@ lose_the_primary_of_zabbix() {
   # Without the link, the kernel cannot close Zabbix's connections, which a host without power would not do either.
   ip link set "$lost" down
   power_off "$lost"
-  # The network namespace outlives the container.
-  ip -n "$lost" address flush to 10.0.0.10
   await "the other member has the virtual IP" has_vip "$(other_than "$lost")"
   zabbix_api fires "'The agent on 10.0.0.${lost#db}:8008 does not respond'" >/dev/null
   [ $((SECONDS - since)) -ge 60 ] || fail "The trigger of TamadaAgentDown did not wait for a minute."
