@@ -101,7 +101,7 @@ task() { # HEADING REPLICAS [PATTERN FOR THE LIST]
 }
 
 start_client_and_webhook() {
-  quietly "$leader" "$(readme 'create user')"
+  quietly "$leader" "$(quick_start 'create user')"
   sql "$leader" 'create table beat (id int); grant all on beat to app' >/dev/null
   cat >"$work/app/root/root/client" <<'EOF'
 export PGPASSWORD='change me' PGCONNECT_TIMEOUT=2

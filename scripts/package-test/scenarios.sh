@@ -10,7 +10,7 @@ quick_start_page=docs/start/three-nodes.md
 quick_start() { grep -F -m 1 -- "$1" <<<"$(sed -n '/^```sh/,/^```$/p' $quick_start_page)"; }
 
 # The same for the quick start's variant with three databases.
-readme() {
+quick_start_of_three() {
   sed -n '/^## With three databases/,/^## /p' $quick_start_page | sed -n '/^```sh/,/^```$/p' | grep -F -- "$1" || quick_start "$1"
 }
 
@@ -134,24 +134,24 @@ take_new_hosts() {
 start_three_databases() {
   # db3 has had PostgreSQL before, and with it Debian's cluster on port 5432.
   quietly db3 'apt install postgresql'
-  for host in "${hosts[@]}"; do quietly "$host" "$(readme 'apt install' | for_this_machine)"; done
+  for host in "${hosts[@]}"; do quietly "$host" "$(quick_start_of_three 'apt install' | for_this_machine)"; done
   [ -z "$(on db1 'pg_lsclusters --no-header')" ] || fail "Installing PostgreSQL with Tamada created a cluster."
-  quietly db1 "$(readme 'init --name')"
+  quietly db1 "$(quick_start_of_three 'init --name')"
   for host in db2 db3; do copy "$host" "$host"; done
   expect db3 'tamada init install db3' 'sudo pg_dropcluster --stop 15 main'
   quietly db3 'test ! -e /etc/tamada && sudo pg_dropcluster --stop 15 main'
   for host in "${hosts[@]}"; do
-    quietly "$host" "$(readme "# on $host")"
+    quietly "$host" "$(quick_start_of_three "# on $host")"
     quietly "$host" 'systemctl is-enabled tamada; output=$(sudo -u postgres tamada --validate-config -i /etc/tamada/tamada.yml 2>&1)
       test -z "$(grep -v "^NOTE: .* is not reachable" <<<"$output")"'
   done
   settle db1 2
   healthy db2
-  quietly db3 "$(readme 'tamadactl list')"
-  expect db3 "$(readme 'tamadactl switchover')" 'Successfully switched over'
+  quietly db3 "$(quick_start_of_three 'tamadactl list')"
+  expect db3 "$(quick_start_of_three 'tamadactl switchover')" 'Successfully switched over'
   settle db1 2
-  quietly "$leader" "$(readme 'create user')"
-  expect db1 "$(readme PGPASSWORD)" "10.0.0.${leader#db}"
+  quietly "$leader" "$(quick_start_of_three 'create user')"
+  expect db1 "$(quick_start_of_three PGPASSWORD)" "10.0.0.${leader#db}"
 }
 
 check_installed_files() {
@@ -200,7 +200,7 @@ survive_a_power_failure() {
   survivor=$(other_than "$lost")
   for host in "${hosts[@]}"; do await "$host has the user" on "$host" "sudo -u postgres psql -c 'set role app'"; done
   power_off "$lost"
-  await "a client reaches a new primary" on "$survivor" "$(readme PGPASSWORD)"
+  await "a client reaches a new primary" on "$survivor" "$(quick_start_of_three PGPASSWORD)"
   boot "$lost"
   settle "$survivor" 2
   [ "$leader" != "$lost" ] || fail "$lost is still the leader."
@@ -213,9 +213,9 @@ restart_all_hosts() {
   await "db1 says what it waits for" on db1 'systemctl show --property StatusText tamada | grep -i DCS'
   for host in db2 db3; do boot "$host"; done
   # For one ttl, the store still lists the members as they were before the power failure.
-  await "a client reaches a primary" on db1 "$(readme PGPASSWORD)"
+  await "a client reaches a primary" on db1 "$(quick_start_of_three PGPASSWORD)"
   settle db1 2
-  quietly db1 "$(readme PGPASSWORD)"
+  quietly db1 "$(quick_start_of_three PGPASSWORD)"
 }
 
 shut_down_a_host() {
@@ -233,7 +233,7 @@ replace_a_host() {
   quietly db2 'systemctl stop tamada; rm -r /var/lib/postgresql/main /etc/tamada db2'
   quietly db1 'rm -r main/db?; tamada init replace main db2'
   copy db2 db2
-  quietly db2 "$(readme '# on db2')"
+  quietly db2 "$(quick_start_of_three '# on db2')"
   settle db2 2
   healthy db2
 }
@@ -321,8 +321,8 @@ witness_vip_and_router() {
   settle db3 1
   healthy db3
   await "the leader has the virtual IP" has_vip "$leader"
-  quietly "$leader" "$(readme 'create user')"
-  expect "$(other_than "$leader")" "$(readme PGPASSWORD | sed 's/host=[^ ]*/host=10.0.0.10/')" 10.0.0.10
+  quietly "$leader" "$(quick_start_of_three 'create user')"
+  expect "$(other_than "$leader")" "$(quick_start_of_three PGPASSWORD | sed 's/host=[^ ]*/host=10.0.0.10/')" 10.0.0.10
 
   on db3 "cd /etc/tamada; { cat witness.yml; echo 'router: {read_write: 10.0.0.3:5000}'; } >router.yml
     printf '%s\n' 'ip: 10.0.0.11' 'netmask: 24' 'interface: ens3' 'dcs-type: patroni' 'trigger-key: /primary' \
