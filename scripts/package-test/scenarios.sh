@@ -182,8 +182,7 @@ survive_autoremove() {
 run_the_demo() {
   local line
   quietly db2 'cd /tmp; sudo -u nobody env HOME=/tmp tamada demo >demo.log 2>&1 & echo $! >demo.pid'
-  await "the demo has two replicas" on db2 'test "$(grep -c "Replica, streaming" /tmp/demo.log)" -ge 2'
-  await "the demo has two standbys" on db2 'test "$(grep -c "Quorum Standby, streaming" /tmp/demo.log)" -ge 2'
+  await "the demo has two standbys" on db2 'cat /tmp/demo.log; test "$(grep -c "Quorum Standby, streaming" /tmp/demo.log)" -ge 2'
   quietly db2 'cd /tmp; sudo -u nobody env HOME=/tmp tamada demo lose-host'
   for line in 'not in the cluster' 'Leader, running, timeline 2' 'Standby, streaming, timeline 2'; do
     await "the demo prints: $line" on db2 "grep '$line' /tmp/demo.log"
