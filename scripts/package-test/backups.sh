@@ -63,6 +63,27 @@ upgrade_to_18() {
   quietly db1 "$(manual backups 'backups verify')"
 }
 
+# The page's section runs in two parts, because the reader waits for the restore in between.
+go_back_to_15() {
+  local page=docs/operate/major-upgrade.md heading='Restore the old version' host label
+  label=$(on db1 'tamadactl backups' | sed -n 's/^Backups from before an upgrade.* the last is \([^ ]*\) of PostgreSQL 15.*/\1/p')
+  for host in db1 db2; do
+    sed -n '/^```yaml/,/^```$/p' $page | sed "/^\`/d; s/--set=[^ ]*/--set=$label/" >"$work/$host/root/root/old-version.yml"
+  done
+  for host in db1 db2 db3; do quietly "$host" 'rm -rf db? witness main/db? main/witness'; done
+  sed '/^One member restores/,$d' $page >"$work/until-the-start.md"
+  run_as_printed "$heading" "$work/until-the-start.md"
+  settle db1 1
+  sed "1i # $heading
+    1,/^One member restores/d" $page >"$work/after-the-start.md"
+  run_as_printed "$heading" "$work/after-the-start.md"
+  # Debian's psql runs the newest client, and conda's looks for the socket in /tmp.
+  for host in db1 db2; do quietly "$host" 'rm /usr/lib/postgresql/18'; done
+  for host in db1 db2; do expect "$host" "sudo -u postgres psql -c 'select version()'" 'PostgreSQL 15'; done
+  has_the_orders "$leader"
+  quietly db1 "tamadactl show-config | sed 's/stanza: main-15/stanza: main/' | diff settings.yml -; $(manual backups 'backups verify')"
+}
+
 backups_and_a_major_upgrade() {
   local host page
   for host in db1 db2; do provide_repository_and_programs "$host"; done
@@ -75,4 +96,5 @@ backups_and_a_major_upgrade() {
   await "the client commits" has_committed_since "$(commits)"
   no_commit_is_lost
   for page in backups restore-a-table major-upgrade; do shows_what_was_printed docs/operate/$page.md; done
+  go_back_to_15
 }
