@@ -86,6 +86,24 @@ impl Agent {
             // The next time PostgreSQL is a primary, that is a new promotion, possibly a manual one.
             false => (self.state.leader.history_verified, self.state.leader.request_seen) = (None, None),
         }
+        self.track_process(postgres, now);
+        self.track_slot_copies(postgres, now);
+        self.track_stuck(postgres, now);
+        self.track_streaming(postgres, now);
+        self.track_stall(postgres, now);
+        self.track_blocked_wal(postgres.probe.live(), now.mono);
+        self.state.postgres.previous_wal = self.state.postgres.wal;
+        // A server that does not answer may have flushed more WAL.
+        if matches!(postgres.probe, Probe::Failed { .. }) && self.state.demotion.is_none() {
+            self.state.sync.complete = None;
+        }
+        if let Some(live) = postgres.probe.live() {
+            self.track_position(live, now);
+            self.track_sync(live, postgres, now);
+        }
+    }
+
+    fn track_process(&mut self, postgres: &PostgresFacts, now: Now) {
         let runs = postgres.process.is_running();
         if runs && self.running.is_none() {
             if postgres.probe.live().is_some() {
@@ -115,64 +133,70 @@ impl Agent {
             self.state.sync.proof = Proof::default();
             self.state.sync.progress = StandbyProgress::default();
         }
+    }
+
+    fn track_slot_copies(&mut self, postgres: &PostgresFacts, now: Now) {
         if postgres.copied_slots.as_ref().is_some_and(|slots| *slots == CopiedSlots::default()) {
             self.state.slot_copies.backoff.take_if(|copies| copies.next() <= now.mono);
         }
         if self.state.slot_copies.backoff.is_none() {
             self.state.slot_copies = SlotCopies::default();
         }
-        self.track_stuck(postgres, now);
+    }
+
+    fn track_streaming(&mut self, postgres: &PostgresFacts, now: Now) {
         let is_disconnected = postgres.probe.live().is_some_and(|live| !live.is_primary() && !live.is_streaming());
         let has_leader = self.cluster().is_some_and(|cluster| !cluster.is_unlocked());
         let since = self.state.postgres.not_streaming_since.unwrap_or(now.mono);
         self.state.postgres.not_streaming_since = (is_disconnected && has_leader).then_some(since);
+    }
+
+    fn track_stall(&mut self, postgres: &PostgresFacts, now: Now) {
         let is_chosen = self.state.race.won && self.state.race.was_named;
         if is_chosen && stall::of(postgres, &self.setup.settings).is_some() {
             self.state.stall_remedies.handover = Some(now.mono);
         }
         self.state.stall_remedies.observe(postgres, now.mono);
-        self.track_blocked_wal(postgres.probe.live(), now.mono);
-        self.state.postgres.previous_wal = self.state.postgres.wal;
-        // A server that does not answer may have flushed more WAL.
-        if matches!(postgres.probe, Probe::Failed { .. }) && self.state.demotion.is_none() {
-            self.state.sync.complete = None;
+    }
+
+    fn track_position(&mut self, live: &Live, now: Now) {
+        self.state.postgres.wal = Some(live.wal_position());
+        if let Some(timeline) = live.timeline()
+            && self.dcs.last_read.as_ref().is_some_and(|read| stops_members(&read.cluster))
+        {
+            self.state.pitr.last_position = Some((timeline, live.wal_position()).into());
         }
-        if let Some(live) = postgres.probe.live() {
-            self.state.postgres.wal = Some(live.wal_position());
-            if let Some(timeline) = live.timeline()
-                && self.dcs.last_read.as_ref().is_some_and(|read| stops_members(&read.cluster))
-            {
-                self.state.pitr.last_position = Some((timeline, live.wal_position()).into());
-            }
-            let told = self.cluster().map(|cluster| cluster.status.optime);
-            let has_all = live.is_streaming() && told.is_some_and(|told| live.wal_position() >= told);
-            // The leader has all WAL by definition.
-            if has_all || live.is_primary() && self.state.valid_lease(now.mono).is_some() {
-                self.state.postgres.caught_up = CaughtUp::Yes;
-                self.state.reclone.backoff = None;
-            }
-            if live.is_primary() && self.running.is_none() && self.state.leader.tenure == Tenure::Elected {
-                self.state.leader.tenure = Tenure::PrimarySince(now.mono);
-            }
-            self.state.sync.proof.observe(live);
-            // The standbys are not to blame for this member's disk. Without them in `/sync`, none could take over.
-            if !stall::disk_hangs(postgres) {
-                self.track_standby_progress(live, postgres.observed_at);
-            }
-            let cluster = self.cluster().filter(|_| stall::disk_hangs(postgres));
-            self.state.sync.complete =
-                cluster.and_then(|cluster| CompleteStandbys::of(live, cluster, postgres.observed_at));
-            let shown = &live.synchronous;
-            let key_leader = self.cluster().and_then(|cluster| cluster.sync.as_ref()?.value.leader.as_ref());
-            let another_has_led = key_leader.is_some_and(|leader| *leader != self.setup.me.name);
-            self.state.sync.bypassed.take_if(|_| another_has_led);
-            if live.is_primary() && shown.names.names.iter().any(|name| live.has_name_conflict(name)) {
-                self.state.sync.bypassed = Some(Bypass::NameConflict);
-            }
-            let unread = self.state.sync.names_not_reloaded_since.unwrap_or(now.mono);
-            self.state.sync.names_not_reloaded_since = (shown.pending == PendingNames::NotReloaded).then_some(unread);
-            self.state.sync.names_requested.take_if(|(names, _)| !shown.may_change() && *names == shown.names);
+        let told = self.cluster().map(|cluster| cluster.status.optime);
+        let has_all = live.is_streaming() && told.is_some_and(|told| live.wal_position() >= told);
+        // The leader has all WAL by definition.
+        if has_all || live.is_primary() && self.state.valid_lease(now.mono).is_some() {
+            self.state.postgres.caught_up = CaughtUp::Yes;
+            self.state.reclone.backoff = None;
         }
+        if live.is_primary() && self.running.is_none() && self.state.leader.tenure == Tenure::Elected {
+            self.state.leader.tenure = Tenure::PrimarySince(now.mono);
+        }
+    }
+
+    fn track_sync(&mut self, live: &Live, postgres: &PostgresFacts, now: Now) {
+        self.state.sync.proof.observe(live);
+        // The standbys are not to blame for this member's disk. Without them in `/sync`, none could take over.
+        if !stall::disk_hangs(postgres) {
+            self.track_standby_progress(live, postgres.observed_at);
+        }
+        let cluster = self.cluster().filter(|_| stall::disk_hangs(postgres));
+        self.state.sync.complete =
+            cluster.and_then(|cluster| CompleteStandbys::of(live, cluster, postgres.observed_at));
+        let shown = &live.synchronous;
+        let key_leader = self.cluster().and_then(|cluster| cluster.sync.as_ref()?.value.leader.as_ref());
+        let another_has_led = key_leader.is_some_and(|leader| *leader != self.setup.me.name);
+        self.state.sync.bypassed.take_if(|_| another_has_led);
+        if live.is_primary() && shown.names.names.iter().any(|name| live.has_name_conflict(name)) {
+            self.state.sync.bypassed = Some(Bypass::NameConflict);
+        }
+        let unread = self.state.sync.names_not_reloaded_since.unwrap_or(now.mono);
+        self.state.sync.names_not_reloaded_since = (shown.pending == PendingNames::NotReloaded).then_some(unread);
+        self.state.sync.names_requested.take_if(|(names, _)| !shown.may_change() && *names == shown.names);
     }
 
     pub(super) fn track_switchback(&mut self, read: &DcsRead<Arc<Cluster>>, postgres: &PostgresFacts, now: Now) {
