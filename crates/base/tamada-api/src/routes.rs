@@ -12,7 +12,8 @@ mod declare;
 use std::time::Duration;
 
 use serde_json::Value;
-use tamada_model::{self as model, Catalog, Reply};
+use tamada_backup::Catalog;
+use tamada_model::{self as model, Reply};
 use tamada_wire::backup_trial::{TrialRequest, TrialResponse};
 use tamada_wire::beside::BesideResponse;
 use tamada_wire::equivalence::Comparison;

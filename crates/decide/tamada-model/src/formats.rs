@@ -4,7 +4,7 @@
 //! new field needs `default`. The tables in `tamada-wire/tests/formats` pin what is written, and what is tolerated.
 
 mod scalars;
-pub(crate) mod spellings;
+pub mod spellings;
 
 use std::collections::BTreeMap;
 

@@ -4,7 +4,7 @@
 //! A type that derives `Serialize` is one of Tamada's own stored [`formats`]. Patroni's are in `tamada-wire`.
 
 pub mod address;
-pub mod backup;
+pub mod backup_repository;
 pub mod bin_dir;
 pub mod candidate;
 pub mod citus;
@@ -33,12 +33,14 @@ pub mod position;
 pub mod postgres;
 pub mod progress;
 pub mod recovered;
+pub mod recovery_target;
 pub mod reference;
 pub mod report;
 pub mod request;
 pub mod restart_parameters;
 pub mod roster;
 pub mod secret_names;
+pub mod segment_size;
 pub mod settings;
 pub mod severity;
 pub mod site;
@@ -56,7 +58,7 @@ pub mod wait;
 pub mod way_back;
 pub mod write;
 
-pub use backup::*;
+pub use backup_repository::*;
 pub use candidate::*;
 pub use claim::*;
 pub use cluster::*;
@@ -80,10 +82,12 @@ pub use position::*;
 pub use postgres::*;
 pub use progress::Progress;
 pub use recovered::*;
+pub use recovery_target::*;
 pub use reference::*;
 pub use report::*;
 pub use request::*;
 pub use roster::*;
+pub use segment_size::SegmentSize;
 pub use settings::*;
 pub use severity::Severity;
 pub use site::*;

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Lsn, SegmentSize, Timeline, TimelineFingerprint, WalBytes};
+use crate::{Cluster, Lsn, Role, SegmentSize, Timeline, TimelineFingerprint, WalBytes};
 
 /// A position on a timeline.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -176,6 +176,21 @@ impl Lineage {
     /// Whether `other` is known to have all this WAL.
     pub fn is_within(&self, other: &Lineage) -> bool {
         matches!(self.relative_to(other), Relation::Same | Relation::Behind)
+    }
+}
+
+impl Cluster {
+    /// The history of the leader, or without one the last that was recorded.
+    pub fn own_history(&self) -> Option<Lineage> {
+        let completed = self.pitr.as_ref().and_then(|key| key.value.completed.as_ref());
+        let restored = completed.filter(|pitr| Some(pitr.system_id) == self.system_id()).map(|pitr| pitr.timeline);
+        // A leader that is paused at a recovery target has not abandoned the later timelines yet.
+        let primary = self.leader_member().filter(|leader| leader.is_running() && leader.role == Some(Role::Primary));
+        let timeline = primary.and_then(|primary| primary.timeline).or(self.latest_timeline().max(restored))?;
+        // `/history` may lag, and does not say to which timeline its last entry leads. That is certain only for the next ID.
+        let entries = self.history.iter().flat_map(|key| &key.value).filter(|_| self.timeline() == Some(timeline));
+        let points = entries.filter_map(|entry| Some(WalPoint::from((Timeline::new(entry.timeline)?, entry.lsn))));
+        Some(Lineage::new(points, timeline))
     }
 }
 

@@ -1,10 +1,9 @@
 //! The body of `GET /tamada/backups`, and recovery targets as the operator types them.
 
 use serde_json::{Value, json};
+use tamada_backup::{Backup, BackupFiles, Catalog, Restorability, RestorableRange, WalRun, WalTail};
 use tamada_model::formats::{read, read_struct};
-use tamada_model::{
-    Backup, BackupFiles, Catalog, Lsn, RecoveryTarget, Restorability, RestorableRange, SegmentSize, WalRun, WalTail,
-};
+use tamada_model::{Lsn, RecoveryTarget, SegmentSize};
 
 use crate::time::{self, Parsed};
 

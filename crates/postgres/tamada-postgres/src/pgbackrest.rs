@@ -22,10 +22,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::Value;
-use tamada_model::{
-    Catalog, CatalogDepth, CatalogError, PgBackRestConfig, PgMajor, PostgresConfig, RepositoryUrl, RestorePlan,
-    SegmentSize,
-};
+use tamada_backup::{Catalog, CatalogDepth, CatalogError};
+use tamada_model::{PgBackRestConfig, PgMajor, PostgresConfig, RepositoryUrl, RestorePlan, SegmentSize};
 use tamada_os::clock::Deadline;
 use tamada_process::{child, foreign_variables, pasteable};
 use tokio::sync::Mutex;

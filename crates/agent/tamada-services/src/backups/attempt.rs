@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use tamada_backup::{Backup, CatalogDepth};
 use tamada_model::document::boolean;
-use tamada_model::{Backup, CatalogDepth, Cluster, JobEnd, Mono, SystemId};
+use tamada_model::{Cluster, JobEnd, Mono, SystemId};
 use tamada_os::clock;
 use tamada_postgres::{CancelToken, CopyProgress, PgBackRest, PgError, Recheck};
 use tamada_wire::backup_tasks::{BackupTasks, Outcome, Reason, Request, Task, TaskClaim};

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tamada_model::{Cure, JobEnd, Mono, RepositoryCheck, SystemId, Timeline, WalPoint};
+use tamada_backup::{Cure, RepositoryCheck};
+use tamada_model::{JobEnd, Mono, SystemId, Timeline, WalPoint};
 use tamada_os::clock;
 use tamada_postgres::{PgBackRest, PgError, Postgres, Recheck};
 use tamada_process::runner::{AbortOnDrop, Runner};

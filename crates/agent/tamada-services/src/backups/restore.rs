@@ -6,11 +6,10 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use tamada_backup::{Catalog, CatalogDepth, Uncovered};
 use tamada_config::restored::{self, Former, Restored, Source};
 use tamada_config::{Layers, VipConfig, backup_repository, format_errors};
-use tamada_model::{
-    Catalog, CatalogDepth, Lsn, RecoveryTarget, RestorePlan, RestoreRequest, StoppedRecovery, Timeline, Uncovered,
-};
+use tamada_model::{Lsn, RecoveryTarget, RestorePlan, RestoreRequest, StoppedRecovery, Timeline};
 use tamada_os::clock;
 use tamada_postgres::{BackedUpSettings, PgBackRest, PgError, PlannedRestore, Postgres, RecordReader};
 use tamada_wire::events::one_line;

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use tamada_api::metrics::{Kind, Page};
+use tamada_backup::{Catalog, CatalogDepth, CatalogError};
 use tamada_diagnose::backups::Problem;
-use tamada_model::{Catalog, CatalogDepth, CatalogError, Mono, Report, Wall};
+use tamada_model::{Mono, Report, Wall};
 use tamada_os::clock;
 use tamada_postgres::Postgres;
 use tamada_wire::backup_tasks::{BackupTasks, Task, TaskState};

@@ -3,7 +3,8 @@
 use std::fs;
 
 use serde_json::Value;
-use tamada_model::{Catalog, RestoreRequest, Uncovered};
+use tamada_backup::{Catalog, Uncovered};
+use tamada_model::RestoreRequest;
 use tamada_wire::backups::{parse_catalog, time_target};
 
 use crate::cluster::{TestCluster, signal, wait};

@@ -5,9 +5,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use serde_json::Value;
-use tamada_model::{
-    Catalog, CatalogDepth, CatalogError, Cluster, Now, Progress, Reply, Report, Request, RestorePlan, Timeline,
-};
+use tamada_backup::{Catalog, CatalogDepth, CatalogError};
+use tamada_model::{Cluster, Now, Progress, Reply, Report, Request, RestorePlan, Timeline};
 use tokio::sync::watch;
 
 use super::DashboardReply;

@@ -2,7 +2,7 @@
 
 use hyper::StatusCode;
 use serde_json::json;
-use tamada_model::{CatalogDepth, CatalogError};
+use tamada_backup::{CatalogDepth, CatalogError};
 use tamada_wire::backups::catalog_json;
 
 use super::response::ApiResponse;

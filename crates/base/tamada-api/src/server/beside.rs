@@ -5,7 +5,8 @@ use std::time::Duration;
 use hyper::StatusCode;
 use serde::Serialize;
 use serde_json::Value;
-use tamada_model::{Coverage, Document, RestoreRequest};
+use tamada_backup::Coverage;
+use tamada_model::{Document, RestoreRequest};
 use tamada_wire::beside::{BesideResponse, DEFAULT_KEEP_SECONDS, DEFAULT_PORT};
 
 use super::pitr::{RestoreFields, field, parse_restore};

@@ -6,9 +6,10 @@
 use hyper::StatusCode;
 use serde::Serialize;
 use serde_json::{Value, json};
+use tamada_backup::{Catalog, CatalogDepth, Coverage, Uncovered};
 use tamada_model::{
-    Catalog, CatalogDepth, Cluster, Coverage, Document, Member, PitrRequest, PitrStart, RecoveryTarget, ReplyBody,
-    Request, RestoreRequest, Role, Timeline, Uncovered,
+    Cluster, Document, Member, PitrRequest, PitrStart, RecoveryTarget, ReplyBody, Request, RestoreRequest, Role,
+    Timeline,
 };
 use tamada_wire::backups::{lsn_target, name_target, time_target};
 use tamada_wire::time;

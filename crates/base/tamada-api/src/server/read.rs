@@ -5,7 +5,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use hyper::body::{Bytes, Incoming};
 use hyper::{Method, Request, Response, StatusCode};
 use serde_json::Value;
-use tamada_model::{CatalogDepth, Code, MemberName, Now, Report, Severity, Wait, Waiting};
+use tamada_backup::CatalogDepth;
+use tamada_model::{Code, MemberName, Now, Report, Severity, Wait, Waiting};
 use tamada_wire::json;
 use tamada_wire::rest::{self, ClusterMode, StatusView, TimedFlags};
 

@@ -4,9 +4,9 @@
 use hyper::StatusCode;
 use serde::Serialize;
 use serde_json::Value;
+use tamada_backup::{CatalogDepth, Restorability};
 use tamada_model::{
-    CatalogDepth, Document, MemberName, PgMajor, Report, Request, ReserveChoice, Restorability, UpgradeOptions,
-    UpgradeRequest, UpgradeStart,
+    Document, MemberName, PgMajor, Report, Request, ReserveChoice, UpgradeOptions, UpgradeRequest, UpgradeStart,
 };
 use tamada_wire::keys::upgrade_object;
 

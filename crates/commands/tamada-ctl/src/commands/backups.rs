@@ -2,11 +2,9 @@
 
 use tamada_api::client::RouteError;
 use tamada_api::routes;
+use tamada_backup::{Backup, BackupFiles, Catalog, FormerBackup, Restorability, RestorableRange, Uncovered};
 use tamada_config::yaml;
-use tamada_model::{
-    Backup, BackupFiles, Catalog, Cluster, FormerBackup, Member, MemberName, Restorability, RestorableRange, Timeline,
-    Uncovered,
-};
+use tamada_model::{Cluster, Member, MemberName, Timeline};
 use tamada_wire::backup_tasks::{BackupTasks, Task};
 use tamada_wire::backups::catalog_json;
 use tamada_wire::json;

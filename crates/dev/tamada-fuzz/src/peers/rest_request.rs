@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use tamada_api::client::Client;
 use tamada_api::routes::ServiceRequest;
 use tamada_api::server::{AgentHandle, BesideRequest, CatalogFuture, Peer, ReplyFuture, Server, serve_http};
+use tamada_backup::*;
 use tamada_citus::event::Event;
 use tamada_model::*;
 use tamada_wire::{backups, fixture, json, keys, rest, time};

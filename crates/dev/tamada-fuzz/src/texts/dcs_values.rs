@@ -7,14 +7,15 @@ use std::time::Duration;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use tamada_backup::Catalog;
 use tamada_config::dynamic;
 use tamada_config::secrets::Sealed;
 use tamada_core::Setup;
 use tamada_dcs_backends::kubernetes::object::Object;
 use tamada_dcs_backends::kubernetes::{annotations, expiry};
 use tamada_model::{
-    Catalog, Cluster, Document, KeyVersion, Lsn, Member, PeerResponse, PitrRequest, PitrStart, RecoveryTarget,
-    RestoreRequest, Settings, Status, SyncState, SystemId, Wall,
+    Cluster, Document, KeyVersion, Lsn, Member, PeerResponse, PitrRequest, PitrStart, RecoveryTarget, RestoreRequest,
+    Settings, Status, SyncState, SystemId, Wall,
 };
 use tamada_pgbouncer::record::Record;
 use tamada_wire::backup_tasks::BackupTasks;

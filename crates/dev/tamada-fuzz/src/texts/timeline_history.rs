@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use tamada_model::{Branch, Lineage, Lsn, SegmentSize, Timeline};
+use tamada_backup::Branch;
+use tamada_model::{Lineage, Lsn, SegmentSize, Timeline};
 use tamada_postgres::readers::wal_sample::{self, SegmentPosition};
 use tamada_postgres::readers::{archive, history, replication_commands, timeline_fingerprint};
 

@@ -2,7 +2,8 @@
 
 use std::fmt;
 
-use tamada_model::{CatalogDepth, Coverage, Lsn, PgMajor, RecoveryPoint, SystemId, Wall};
+use tamada_backup::{CatalogDepth, Coverage};
+use tamada_model::{Lsn, PgMajor, RecoveryPoint, SystemId, Wall};
 use tamada_process::child;
 use tokio::sync::watch;
 

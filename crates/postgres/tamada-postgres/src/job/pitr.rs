@@ -8,7 +8,8 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use tamada_model::{CatalogDepth, JobEnd, PitrJob, RestorePlan, RestoreRequest, Timeline, Wall};
+use tamada_backup::CatalogDepth;
+use tamada_model::{JobEnd, PitrJob, RestorePlan, RestoreRequest, Timeline, Wall};
 use tamada_os::clock::Deadline;
 use tamada_pg_client::Row;
 

@@ -9,7 +9,8 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use tamada_model::{CatalogDepth, Lsn, SegmentSize};
+use tamada_backup::CatalogDepth;
+use tamada_model::{Lsn, SegmentSize};
 use tamada_process::pasteable;
 
 use super::JobHandle;

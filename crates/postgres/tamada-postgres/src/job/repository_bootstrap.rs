@@ -6,9 +6,8 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
-use tamada_model::{
-    CatalogDepth, DYNAMIC_FILE, Document, PostgresConfig, RestorePlan, StoppedRecovery, TAKEOVER_SKIP, Timeline,
-};
+use tamada_backup::{CatalogDepth, TAKEOVER_SKIP};
+use tamada_model::{DYNAMIC_FILE, Document, PostgresConfig, RestorePlan, StoppedRecovery, Timeline};
 use tamada_process::pasteable;
 
 use super::pitr::reserve_timelines;

@@ -14,9 +14,10 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 use std::time::Duration;
 
+use tamada_backup::{CatalogDepth, Uncovered};
 use tamada_model::{
-    CatalogDepth, JobEnd, Lsn, PgBackRestConfig, PostgresConfig, RecoveryKind, RecoveryPoint, RecoveryTarget,
-    RestorePlan, RestoreRequest, Role, State, Uncovered, Upstream, Wall,
+    JobEnd, Lsn, PgBackRestConfig, PostgresConfig, RecoveryKind, RecoveryPoint, RecoveryTarget, RestorePlan,
+    RestoreRequest, Role, State, Upstream, Wall,
 };
 use tamada_os::clock::Deadline;
 use tamada_pg_client::Row;

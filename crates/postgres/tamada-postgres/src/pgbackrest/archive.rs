@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use tamada_model::{Branch, Catalog, Lineage, Lsn, SegmentSize, Timeline, WalBytes, WalRun, WalTail, Wall};
+use tamada_backup::{Branch, Catalog, WalRun, WalTail};
+use tamada_model::{Lineage, Lsn, SegmentSize, Timeline, WalBytes, Wall};
 
 use super::{Repository, info};
 use crate::PgError;

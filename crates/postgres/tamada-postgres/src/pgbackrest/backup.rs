@@ -1,6 +1,7 @@
 //! The commands that change the repository: they prepare the stanza, take a backup, and expire old ones.
 
-use tamada_model::{Backup, SystemId, Wait};
+use tamada_backup::Backup;
+use tamada_model::{SystemId, Wait};
 use tamada_process::child;
 use tokio::sync::watch;
 

@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::{StreamExt as _, stream};
 use serde_json::Value;
-use tamada_model::{BackupFiles, Catalog, Mono};
+use tamada_backup::{BackupFiles, Catalog};
+use tamada_model::Mono;
 use tamada_os::clock::{self, Deadline};
 
 use super::{PgBackRest, Repository, one_line};

@@ -4,10 +4,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use tamada_model::{
-    Backup, Catalog, Cure, Foreign, Lineage, Lsn, RepositoryCheck, Restorability, SegmentSize, SystemId, WalBytes,
-    WalPoint, Wall,
-};
+use tamada_backup::{Backup, Catalog, Cure, Foreign, RepositoryCheck, Restorability};
+use tamada_model::{Lineage, Lsn, SegmentSize, SystemId, WalBytes, WalPoint, Wall};
 use tamada_os::clock::Deadline;
 
 use super::{PgBackRest, Recheck, Repository, TIMEOUT, info, why_unreadable};

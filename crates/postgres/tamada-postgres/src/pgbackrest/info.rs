@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
-use tamada_model::{Backup, BackupFiles, Catalog, FormerBackup, Lsn, SegmentSize, SystemId, Wall};
+use tamada_backup::{Backup, BackupFiles, Catalog, FormerBackup};
+use tamada_model::{Lsn, SegmentSize, SystemId, Wall};
 
 use super::one_line;
 use crate::PgError;

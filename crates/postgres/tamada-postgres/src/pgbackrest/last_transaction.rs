@@ -3,7 +3,8 @@
 use std::fs;
 use std::path::Path;
 
-use tamada_model::{CatalogDepth, Lineage, Lsn, RestorePlan, SegmentSize, WalBytes, Wall};
+use tamada_backup::CatalogDepth;
+use tamada_model::{Lineage, Lsn, RestorePlan, SegmentSize, WalBytes, Wall};
 use tamada_process::child;
 
 use super::{PgBackRest, one_line, tail};

@@ -7,7 +7,8 @@ use std::fs;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-use tamada_model::{Catalog, Lsn, SegmentSize, Timeline, WalRun, WalTail, Wall};
+use tamada_backup::{Catalog, WalRun, WalTail};
+use tamada_model::{Lsn, SegmentSize, Timeline, Wall};
 use tamada_process::child;
 
 use super::{PgBackRest, Repository};

@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
-use tamada_model::{Catalog, Lineage, TAKEOVER_SKIP, Timeline};
+use tamada_backup::{Catalog, TAKEOVER_SKIP};
+use tamada_model::{Lineage, Timeline};
 
 use super::tail::scratch_directory;
 use super::{PgBackRest, archive};

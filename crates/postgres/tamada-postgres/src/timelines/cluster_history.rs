@@ -3,7 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use tamada_model::{Catalog, Cluster, Lineage, PostgresFacts, RecoveryStatus, Role, SystemId, Timeline};
+use tamada_backup::Catalog;
+use tamada_model::{Cluster, Lineage, PostgresFacts, RecoveryStatus, Role, SystemId, Timeline};
 use tamada_process::runner::AbortOnDrop;
 use tamada_wire::backup_tasks::BackupTasks;
 
@@ -51,7 +52,7 @@ fn local_history(facts: &PostgresFacts) -> Option<Lineage> {
 }
 
 impl Timelines {
-    /// Called in each HA cycle. Every later reading of the repository is [led by](tamada_model::Catalog::led_by) this history.
+    /// Called in each HA cycle. Every later reading of the repository is [led by](tamada_backup::Catalog::led_by) this history.
     pub fn set_cluster_history(&self, cluster: &Cluster, facts: &PostgresFacts) {
         let config = self.config.get();
         if facts.role != Role::Primary {

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::json;
+use tamada_backup::*;
 use tamada_model::*;
 use tamada_postgres::{Callback, CancelToken};
 

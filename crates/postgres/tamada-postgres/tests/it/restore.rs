@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::json;
+use tamada_backup::*;
 use tamada_model::*;
 use tamada_pg_client::pooler::PoolerAccess;
 use tamada_postgres::{JobHandle, PgError, Postgres};

@@ -5,104 +5,23 @@ mod coverage;
 mod for_clone;
 mod histories;
 mod ranges;
-mod repository;
 mod restorability;
 #[cfg(test)]
 mod tests;
 
 use std::fmt;
 
-use serde::de::Error;
-use serde::{Deserialize, Deserializer, Serialize};
-use serde_json::Value;
-
-use crate::formats::or_absent;
-use crate::formats::spellings::{lsn_text, utc_text};
-use crate::{Lsn, SystemId, Timeline, Wall, timestamp};
+use serde::{Deserialize, Serialize};
+use tamada_model::formats::or_absent;
+use tamada_model::formats::spellings::lsn_text;
+use tamada_model::{Lsn, SegmentSize, SystemId, Timeline, Wall};
 
 pub use check::{Cure, Foreign, RepositoryCheck};
 pub use coverage::{Coverage, Uncovered};
 pub use for_clone::NotForClone;
 pub use histories::{HistoryEnd, TAKEOVER_SKIP};
 pub use ranges::{RestorableRange, WalEnd};
-pub use repository::{ManagedRepository, RepositoryUrl, RepositoryUrlError, S3Bucket};
 pub use restorability::{BackupFiles, Restorability};
-
-/// Where a point-in-time recovery stops.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
-pub enum RecoveryTarget {
-    #[serde(rename = "target_time")]
-    Time(Wall),
-    #[serde(rename = "target_lsn", with = "lsn_text")]
-    Lsn(Lsn),
-    /// A restore point, created with `pg_create_restore_point`.
-    #[serde(rename = "target_name")]
-    Name(String),
-}
-
-impl RecoveryTarget {
-    /// PostgreSQL's limit for the name of a restore point.
-    pub const MAX_NAME_BYTES: usize = 63;
-
-    /// `None` if the name is empty or too long, or has a control character.
-    pub fn named(name: &str) -> Option<Self> {
-        let is_valid = (1..=Self::MAX_NAME_BYTES).contains(&name.len()) && !name.contains(char::is_control);
-        is_valid.then(|| Self::Name(name.to_owned()))
-    }
-}
-
-/// A derived reader would take the first of several targets.
-impl<'de> Deserialize<'de> for RecoveryTarget {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        let plan = Value::deserialize(from)?;
-        let target = match ["target_time", "target_lsn", "target_name"].map(|key| plan[key].as_str()) {
-            [Some(time), None, None] => timestamp::instant(time).map(Self::Time),
-            [None, Some(lsn), None] => Lsn::parse(lsn).map(Self::Lsn),
-            [None, None, Some(name)] => Self::named(name),
-            _ => None,
-        };
-        target.ok_or_else(|| Error::custom("not exactly one valid recovery target"))
-    }
-}
-
-impl fmt::Display for RecoveryTarget {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            RecoveryTarget::Time(time) => f.write_str(&time.utc()),
-            RecoveryTarget::Lsn(lsn) => write!(f, "LSN {lsn}"),
-            RecoveryTarget::Name(name) => write!(f, "restore point \"{name}\""),
-        }
-    }
-}
-
-/// What the operator asks for. The backup and the timeline are chosen if they are not given.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct RestoreRequest {
-    pub target: RecoveryTarget,
-    pub set: Option<String>,
-    pub timeline: Option<Timeline>,
-}
-
-/// Everything that a restore needs, so that a repeated restore has the same result.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct RestorePlan {
-    #[serde(flatten)]
-    pub target: RecoveryTarget,
-    /// The label of the backup.
-    #[serde(rename = "set")]
-    pub backup: String,
-    /// The `recovery_target_timeline`.
-    pub timeline: Timeline,
-}
-
-/// How far a recovery has come.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct RecoveryPoint {
-    pub lsn: Lsn,
-    /// `None` if the running server has replayed no commit; it starts from the last restartpoint.
-    #[serde(default, serialize_with = "utc_text", deserialize_with = "or_absent")]
-    pub last_commit: Option<Wall>,
-}
 
 /// What one repository holds of a stanza's current system ID, also from before an upgrade that was rolled back.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -234,38 +153,4 @@ pub struct WalTail {
     pub switch: Option<Lsn>,
     /// The last commit or abort record. PostgreSQL compares a target time with nothing else.
     pub last_commit: Option<(Lsn, Wall)>,
-}
-
-/// The size of a WAL segment, which determines the names of the segment files.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct SegmentSize(u64);
-
-impl SegmentSize {
-    pub const DEFAULT: Self = Self(16 << 20);
-
-    /// `None` unless it is a power of two from 1 MB to 1 GB.
-    pub fn new(bytes: u64) -> Option<Self> {
-        (bytes.is_power_of_two() && (1 << 20..=1 << 30).contains(&bytes)).then_some(Self(bytes))
-    }
-
-    pub fn bytes(self) -> u64 {
-        self.0
-    }
-
-    /// The start of the segment that contains `lsn`.
-    pub fn start_of(self, lsn: Lsn) -> Lsn {
-        Lsn::new(lsn.bytes() - lsn.bytes() % self.0)
-    }
-
-    /// The name of the segment that contains `lsn`.
-    pub fn file_name(self, timeline: Timeline, lsn: Lsn) -> String {
-        format!("{:08X}{:08X}{:08X}", timeline.number(), lsn.bytes() >> 32, (lsn.bytes() & 0xFFFF_FFFF) / self.0)
-    }
-
-    /// The timeline and the start of the segment with this name.
-    pub fn parse_file_name(self, name: &str) -> Option<(Timeline, Lsn)> {
-        let part = |index: usize| u32::from_str_radix(name.get(index * 8..index * 8 + 8)?, 16).ok();
-        let offset = u32::try_from(u64::from(part(2)?) * self.0).ok().filter(|_| name.len() == 24)?;
-        Some((Timeline::new(part(0)?)?, Lsn::new(u64::from(part(1)?) << 32 | u64::from(offset))))
-    }
 }

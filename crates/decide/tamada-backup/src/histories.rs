@@ -6,8 +6,9 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use super::{Backup, Branch, Catalog, Uncovered};
-use crate::{Cluster, Lineage, Lsn, Role, Timeline, TimelineSpan, WalPoint, Wall};
+use tamada_model::{Lineage, Lsn, Timeline, TimelineSpan, WalPoint, Wall};
+
+use crate::{Backup, Branch, Catalog, Uncovered};
 
 /// A cluster that takes a stanza over after a total loss skips at least this many timeline IDs.
 pub const TAKEOVER_SKIP: u32 = 20;
@@ -28,21 +29,6 @@ impl fmt::Display for HistoryEnd {
         let fork = self.fork.map(|fork| format!("left timeline {} at {}", fork.timeline, fork.lsn));
         let written = self.last_written.map_or("nothing archived".into(), |at| format!("last archived {}", at.utc()));
         write!(f, "timeline {} ({})", self.timeline, fork.into_iter().chain([written]).collect::<Vec<_>>().join(", "))
-    }
-}
-
-impl Cluster {
-    /// The history of the leader, or without one the last that was recorded.
-    pub fn own_history(&self) -> Option<Lineage> {
-        let completed = self.pitr.as_ref().and_then(|key| key.value.completed.as_ref());
-        let restored = completed.filter(|pitr| Some(pitr.system_id) == self.system_id()).map(|pitr| pitr.timeline);
-        // A leader that is paused at a recovery target has not abandoned the later timelines yet.
-        let primary = self.leader_member().filter(|leader| leader.is_running() && leader.role == Some(Role::Primary));
-        let timeline = primary.and_then(|primary| primary.timeline).or(self.latest_timeline().max(restored))?;
-        // `/history` may lag, and does not say to which timeline its last entry leads. That is certain only for the next ID.
-        let entries = self.history.iter().flat_map(|key| &key.value).filter(|_| self.timeline() == Some(timeline));
-        let points = entries.filter_map(|entry| Some(WalPoint::from((Timeline::new(entry.timeline)?, entry.lsn))));
-        Some(Lineage::new(points, timeline))
     }
 }
 

@@ -1,7 +1,8 @@
 //! Whether a backup can be restored. The listing, the checks, the expiry and every plan take the answer from here.
 
-use super::{Backup, Catalog};
-use crate::Lineage;
+use tamada_model::Lineage;
+
+use crate::{Backup, Catalog};
 
 /// What the repository has of a backup. `pgbackrest info` lists it whatever has become of its files.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

@@ -1,9 +1,10 @@
 //! What the primary concludes from a repository: whether its WAL can be restored, who else writes there, and whether old
 //! backups may expire.
 
-use super::histories::NOTICE_SECONDS;
-use super::{Backup, BackupFiles, Catalog, HistoryEnd, Restorability, Uncovered, WalRun};
-use crate::{Lineage, Lsn, Timeline, Wall};
+use tamada_model::{Lineage, Lsn, Timeline, Wall};
+
+use crate::histories::NOTICE_SECONDS;
+use crate::{Backup, BackupFiles, Catalog, HistoryEnd, Restorability, Uncovered, WalRun};
 
 /// What is wrong with one repository, as sentences for the operator.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

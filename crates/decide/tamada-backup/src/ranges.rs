@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use super::{Backup, Branch, Catalog, WalRun, WalTail};
-use crate::{Lineage, Lsn, Timeline, WalPoint, Wall};
+use tamada_model::{Lineage, Lsn, Timeline, WalPoint, Wall};
+
+use crate::{Backup, Branch, Catalog, WalRun, WalTail};
 
 /// The targets from the end of a backup to the end of the WAL that follows it without a gap.
 #[derive(Clone, PartialEq, Eq, Debug)]

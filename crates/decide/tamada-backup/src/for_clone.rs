@@ -2,8 +2,9 @@
 
 use std::fmt;
 
-use super::{Catalog, RecoveryTarget, Restorability, RestorePlan};
-use crate::{Lineage, Lsn, SystemId};
+use tamada_model::{Lineage, Lsn, RecoveryTarget, RestorePlan, SystemId};
+
+use crate::{Catalog, Restorability};
 
 /// How many segments the archive may be behind the primary: those of the default `wal_keep_size`.
 const MAX_UNARCHIVED: u64 = 8;

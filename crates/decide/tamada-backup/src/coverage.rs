@@ -2,9 +2,10 @@
 
 use std::fmt;
 
-use super::ranges::Stretch;
-use super::{Backup, Catalog, FormerBackup, HistoryEnd, RecoveryTarget, RestorePlan, RestoreRequest, WalEnd};
-use crate::{Lineage, Lsn, SystemId, Timeline, Wall};
+use tamada_model::{Lineage, Lsn, RecoveryTarget, RestorePlan, RestoreRequest, SystemId, Timeline, Wall};
+
+use crate::ranges::Stretch;
+use crate::{Backup, Catalog, FormerBackup, HistoryEnd, WalEnd};
 
 /// How a target is reached.
 #[derive(Clone, PartialEq, Eq, Debug)]

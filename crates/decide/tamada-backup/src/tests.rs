@@ -1,5 +1,7 @@
 //! In these catalogs segment `n` holds what was written in minute `n` after the epoch.
 
+use tamada_model::{RecoveryTarget, RestoreRequest};
+
 use super::*;
 
 const SEGMENT: u64 = 16 << 20;
@@ -242,7 +244,7 @@ fn segment_names_depend_on_the_segment_size() {
 fn a_clone_uses_only_the_history_of_the_leader() {
     let chosen = |catalog: &Catalog, forks: &[(u32, u64)], on, segment| {
         let forks = forks.iter().map(|(from, at)| (timeline(*from), lsn(*at, 0x500)).into());
-        let leader = crate::Lineage::new(forks, timeline(on));
+        let leader = tamada_model::Lineage::new(forks, timeline(on));
         catalog.plan_clone(plain().system_id, &leader, lsn(segment, 0x600)).map(|plan| plan.backup)
     };
     assert_eq!(chosen(&plain(), &[], 1, 10), Ok("B".into()));
@@ -284,8 +286,8 @@ fn only_a_gap_after_the_last_backup_cuts_off_the_end_of_the_archive() {
 }
 
 /// The history that leaves each timeline in the given segment, and is then on `last`.
-fn history(forks: &[(u32, u64)], last: u32) -> crate::Lineage {
-    crate::Lineage::new(forks.iter().map(|(from, at)| (timeline(*from), lsn(*at, 0x500)).into()), timeline(last))
+fn history(forks: &[(u32, u64)], last: u32) -> tamada_model::Lineage {
+    tamada_model::Lineage::new(forks.iter().map(|(from, at)| (timeline(*from), lsn(*at, 0x500)).into()), timeline(last))
 }
 
 fn foreign(catalog: &Catalog, minute: u64) -> String {
