@@ -315,6 +315,14 @@ pub(crate) fn command(config: &PgBackRestConfig, verb: &str) -> tokio::process::
     command
 }
 
+/// The options of every restore.
+///
+/// `--type=standby` makes sure that the restored files cannot become a primary by themselves. The replay gets the
+/// timeline from the agent; for any other than the backup's, newer versions of pgBackRest demand a history file.
+pub(crate) fn restore_options(plan: &tamada_model::RestorePlan) -> [String; 3] {
+    [format!("--set={}", plan.backup), "--target-timeline=current".to_owned(), "--type=standby".to_owned()]
+}
+
 /// A `restore_command` that reads the repository.
 ///
 /// Before pgBackRest 2.59, an asynchronous `archive-get` can time out at a timeline switch, which ends the recovery.

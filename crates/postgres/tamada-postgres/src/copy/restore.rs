@@ -87,7 +87,7 @@ impl RestoredCopy {
         let oids = manifest.tablespaces.iter().map(|(oid, _)| oid);
         command.args(oids.map(|oid| format!("--tablespace-map={oid}={directory}/tablespace-{oid}")));
         command.args(manifest.tablespaces.is_empty().then_some("--reset-tablespace-map"));
-        command.arg(format!("--set={}", plan.backup)).args(["--target-timeline=current", "--type=standby"]);
+        command.args(pgbackrest::restore_options(plan));
         Ok(command)
     }
 

@@ -100,9 +100,8 @@ impl Postgres {
         }
         let mut words = vec![tool.program.display().to_string()];
         words.extend(pgbackrest::options(&tool));
-        // The recovery gets its timeline from the agent, as in a point-in-time recovery.
-        words.extend([format!("--set={}", plan.backup), "--target-timeline=current".to_owned()]);
-        words.extend(["--type=standby", "restore"].map(str::to_owned));
+        words.extend(pgbackrest::restore_options(plan));
+        words.push("restore".to_owned());
         let words: Vec<String> = words.iter().map(|word| pasteable::quote(word).to_string()).collect();
         let mut recovery = json!({
             "restore_command": pgbackrest::restore_command(&tool, &data_dir),

@@ -349,16 +349,14 @@ fn supply_base_conf(config: &PostgresConfig, markers: &Markers) -> Result<(), Pg
     files::write(config, &base, &text)
 }
 
-/// `--type=standby` makes sure that the restored files cannot become a primary by themselves. The replay gets the
-/// timeline from the agent; for any other than the backup's, newer versions of pgBackRest demand a history file.
 fn restore_command(tool: &PgBackRestConfig, plan: &RestorePlan, data_dir: &Path, placement: &Placement) -> Command {
     let mut command = child::command(&tool.program);
     command.args(pgbackrest::options(tool)).arg(format!("--pg1-path={}", data_dir.display()));
-    command.arg(format!("--set={}", plan.backup)).args(placement.has_links.then_some("--no-link-all"));
+    command.args(pgbackrest::restore_options(plan)).args(placement.has_links.then_some("--no-link-all"));
     for (option, map) in [("link-map", &placement.link_map), ("tablespace-map", &placement.tablespace_map)] {
         command.args(map.iter().map(|(name, path)| format!("--{option}={name}={}", path.display())));
     }
-    command.args(["--target-timeline=current", "--type=standby", "--delta", "restore"]);
+    command.args(["--delta", "restore"]);
     command
 }
 
