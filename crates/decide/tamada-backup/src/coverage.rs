@@ -310,7 +310,8 @@ impl fmt::Display for Uncovered {
             Uncovered::OtherSystem { stanza, of_stanza, of_cluster } => write!(
                 f,
                 "stanza {stanza} holds backups of system ID {of_stanza}, but the cluster has {of_cluster}. Correct \
-                 backup.pgbackrest.stanza; after a major upgrade, run `pgbackrest stanza-upgrade` and take a backup"
+                 backup.pgbackrest.stanza; after a major upgrade, run `pgbackrest stanza-upgrade` and take a backup. A \
+                 cluster that was restored from before an upgrade needs `tamadactl backups stanza --new NAME`"
             ),
             Uncovered::InTheFuture { target, now } => {
                 write!(f, "the target {} is in the future: it is now {}", target.utc(), now.utc())

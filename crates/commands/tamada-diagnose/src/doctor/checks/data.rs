@@ -156,7 +156,8 @@ pub fn backups(input: &Input<'_>, running: Option<String>, findings: &mut Findin
                     None => ages.push(*last_backup_age),
                     Some(ours) => {
                         let message = format!("the stanza {stanza} of {name} is for system {system_id}, not {ours}");
-                        let hint = "name this cluster's stanza, or after pg_upgrade run pgbackrest stanza-upgrade";
+                        let hint = "name this cluster's stanza; after pg_upgrade, run pgbackrest stanza-upgrade; if the \
+                                    cluster was restored from before an upgrade: tamadactl backups stanza --new NAME";
                         findings.add(Severity::Critical, Code::BackupRepositoryUnusable, message).on(name).hint(hint);
                     }
                 }
