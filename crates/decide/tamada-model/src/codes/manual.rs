@@ -74,9 +74,9 @@ fn each_event_has_a_row_or_ends_one() {
 #[test]
 fn a_finding_that_shares_its_text_with_an_event_is_left_to_that_event() {
     for code in Code::findings() {
-        let namesake = KINDS.iter().copied().find(|kind| kind.to_string() == code.text());
+        let same_text = KINDS.iter().copied().find(|kind| kind.to_string() == code.text());
         let declared = if let Some(Escalation::Event(kind)) = code.escalation() { Some(kind) } else { None };
-        assert_eq!(declared, namesake, "{code}");
+        assert_eq!(declared, same_text, "{code}");
     }
 }
 
