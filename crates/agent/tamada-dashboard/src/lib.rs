@@ -15,7 +15,7 @@ mod overview;
 mod verdict;
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -23,7 +23,7 @@ use tamada_api::server::DashboardReply;
 use tamada_config::Layers;
 use tamada_model::citus::with_group_option;
 use tamada_model::{Mono, Report};
-use tamada_os::clock;
+use tamada_os::{clock, locked};
 use tamada_wire::events::EventList;
 use tokio::sync::watch;
 use tracing::subscriber::NoSubscriber;
@@ -117,7 +117,7 @@ impl Dashboard {
 
     fn session(&self) -> MutexGuard<'_, Option<Session>> {
         // Every change is one assignment, so poisoning can be ignored.
-        self.session.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.session)
     }
 }
 

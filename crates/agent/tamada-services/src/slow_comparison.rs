@@ -5,7 +5,7 @@
 //! one as long as it can, and then uses the previous result, provided that neither side has changed since.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tamada_core::CompareWith;
@@ -14,6 +14,7 @@ use tamada_model::{
     TimelineFingerprint, Upstream,
 };
 use tamada_os::clock::Deadline;
+use tamada_os::locked;
 use tokio::task::JoinSet;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -118,7 +119,7 @@ impl Checks {
         timeout: Duration,
         compare: impl Fn(Duration) -> F,
     ) -> Divergence {
-        let checks = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let checks = || locked(&self.0);
         let deadline = Deadline::after(timeout);
         let earlier = checks().remove(&target).map(Check::with_finished_result);
         let check = match earlier.filter(|check| check.upstream == *upstream && check.expiry > deadline) {

@@ -5,7 +5,7 @@ use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tamada_model::LogLevel;
-use tamada_os::clock;
+use tamada_os::{clock, locked};
 
 use super::record::Record;
 use super::writer::Setup;
@@ -116,7 +116,7 @@ impl Queue {
 
     /// No critical section can panic half way, so the state behind a poisoned lock is consistent.
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.state)
     }
 }
 

@@ -7,9 +7,9 @@ use std::io;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
-use tamada_os::clock;
+use tamada_os::{clock, locked};
 
 pub fn notify_ready() {
     notify("READY=1");
@@ -28,7 +28,7 @@ pub fn notify_stopping() {
 pub fn notify_status(status: &str) {
     static SHOWN: Mutex<String> = Mutex::new(String::new());
     if let Some(socket) = socket() {
-        send_status(&socket, &mut SHOWN.lock().unwrap_or_else(PoisonError::into_inner), status);
+        send_status(&socket, &mut locked(&SHOWN), status);
     }
 }
 

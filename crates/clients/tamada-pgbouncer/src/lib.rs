@@ -23,7 +23,7 @@ pub mod record;
 mod status;
 mod target;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use tamada_config::{Layers, PgBouncerConfig};
 use tamada_dcs::Dcs;
@@ -39,6 +39,7 @@ pub use target::{InvalidConsole, check};
 
 use pause::OwnPause;
 use record::Record;
+use tamada_os::locked;
 use target::Target;
 
 /// What this crate needs from the agent.
@@ -96,7 +97,7 @@ impl Shared {
     }
 
     fn status(&self) -> MutexGuard<'_, status::Status> {
-        self.status.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.status)
     }
 }
 

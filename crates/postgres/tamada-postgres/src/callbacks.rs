@@ -5,11 +5,12 @@
 //! `on_reload` has a separate queue.
 
 use std::process::Stdio;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use tamada_model::{Role, Wait};
+use tamada_os::locked;
 use tamada_process::runner::Runner;
 use tamada_process::{child, shell_words, table};
 use tokio::process::{Child, Command};
@@ -116,7 +117,7 @@ impl Callbacks {
 
 impl Queue {
     fn submit(self: &Arc<Self>, argv: Vec<String>, callbacks: &Callbacks) {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = locked(&self.state);
         state.waiting = Some(argv);
         self.changed.notify_one();
         if !state.has_worker {
@@ -156,12 +157,12 @@ impl Queue {
     }
 
     fn take(&self) -> Option<Vec<String>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner).waiting.take()
+        locked(&self.state).waiting.take()
     }
 
     /// Returns whether the worker may exit. This is decided under the lock, so that no event is missed.
     fn stop_if_idle(&self) -> bool {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = locked(&self.state);
         state.has_worker = state.waiting.is_some();
         !state.has_worker
     }

@@ -2,7 +2,9 @@
 
 use std::marker::PhantomData;
 use std::panic::RefUnwindSafe;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
+
+use tamada_os::locked;
 
 /// A value behind a lock of its own. Clones share it.
 ///
@@ -24,7 +26,7 @@ impl<T> Guarded<T> {
     }
 
     pub fn with<R>(&self, access: impl FnOnce(&mut T) -> R + RefUnwindSafe) -> R {
-        access(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        access(&mut locked(&self.0))
     }
 
     pub fn get(&self) -> T
@@ -35,7 +37,7 @@ impl<T> Guarded<T> {
     }
 
     pub fn replace(&self, value: T) -> T {
-        std::mem::replace(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner), value)
+        std::mem::replace(&mut locked(&self.0), value)
     }
 
     pub fn set(&self, value: T) {

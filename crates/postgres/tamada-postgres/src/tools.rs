@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use tamada_model::{PgMajor, PostgresConfig, bin_dir};
+use tamada_os::locked;
 
 use crate::configure::validate::Validator;
 use crate::inspect::data_dir;
@@ -84,14 +85,14 @@ impl Tools {
     }
 
     fn bin_dir(&self) -> PathBuf {
-        self.bin_dir.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        locked(&self.bin_dir).clone()
     }
 
     /// A running agent accepts one change of `bin_dir`: `{major}` in place of the version, which leaves the programs as
     /// they are.
     pub fn accept_placeholder(&self, configured: &Path) {
         if bin_dir::fill(configured, self.major()) == self.bin_dir() {
-            *self.bin_dir.lock().unwrap_or_else(PoisonError::into_inner) = configured.to_owned();
+            *locked(&self.bin_dir) = configured.to_owned();
         }
     }
 
@@ -122,7 +123,7 @@ impl Tools {
     }
 
     fn selected(&self) -> MutexGuard<'_, Selected> {
-        self.selected.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.selected)
     }
 
     pub fn directory(&self) -> PathBuf {

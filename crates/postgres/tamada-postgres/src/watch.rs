@@ -14,11 +14,12 @@ pub(crate) mod tool_run;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tamada_model::{Lsn, Mono, Probe, Wait, Waiting};
 use tamada_os::clock::mono;
+use tamada_os::locked;
 use tamada_pg_client::ClientError;
 use tamada_process::activity::{Activity, Work};
 
@@ -79,10 +80,6 @@ impl Entry {
     }
 }
 
-fn lock<T>(state: &Mutex<T>) -> MutexGuard<'_, T> {
-    state.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// One wait, for as long as this value lives.
 pub(crate) struct ProgressWatch {
     state: Arc<Mutex<State>>,
@@ -97,7 +94,7 @@ impl Watches {
     fn begin(&self, wait: Wait, progress_timeout: Duration) -> ProgressWatch {
         let (state, now) = (Arc::clone(&self.state), mono());
         let id = {
-            let mut state = lock(&state);
+            let mut state = locked(&state);
             state.next_id += 1;
             let (id, waits_for) = (state.next_id, String::new());
             let entry = Entry { wait, waits_for, since: now, progressed_at: now, limit: None, kept_in: None };
@@ -142,22 +139,22 @@ impl Waits {
     pub(crate) fn update(&self, probe: &Probe) -> Vec<Waiting> {
         if let Some(live) = probe.live() {
             let standbys = live.replication.iter().filter(|sender| !sender.is_logical && sender.state != "backup");
-            lock(&self.watches.state).standbys =
+            locked(&self.watches.state).standbys =
                 standbys.map(|sender| (sender.pid, sender.flushed.unwrap_or_default())).collect();
         }
-        let state = lock(&self.watches.state);
+        let state = locked(&self.watches.state);
         // A backup holds up nothing on the member, and reports its own failure.
         let of_member = state.current.values().filter(|entry| entry.wait != Wait::Backup);
         of_member.filter(|entry| !entry.waits_for.is_empty()).map(Entry::waiting).collect()
     }
 
     fn standbys(&self) -> BTreeMap<i32, Lsn> {
-        lock(&self.watches.state).standbys.clone()
+        locked(&self.watches.state).standbys.clone()
     }
 
     /// Evidence of progress that no process shows.
     pub(crate) fn record_progress_of(&self, wait: Wait) {
-        let mut state = lock(&self.watches.state);
+        let mut state = locked(&self.watches.state);
         state.current.values_mut().filter(|entry| entry.wait == wait).for_each(|entry| entry.progressed_at = mono());
     }
 
@@ -245,7 +242,7 @@ fn work_of(process: &Activity, work: Work) -> Work {
 
 impl ProgressWatch {
     fn entry<T>(&self, access: impl FnOnce(&mut Entry) -> T) -> T {
-        access(lock(&self.state).current.get_mut(&self.id).expect("only the drop removes the entry"))
+        access(locked(&self.state).current.get_mut(&self.id).expect("only the drop removes the entry"))
     }
 
     fn waiting(&self) -> Waiting {
@@ -254,7 +251,7 @@ impl ProgressWatch {
 
     /// The same step now waits for something else. The time without progress keeps counting.
     fn set_wait(&self, wait: Wait) {
-        let expiries = lock(&self.state).expiries.get(&wait).copied().unwrap_or_default();
+        let expiries = locked(&self.state).expiries.get(&wait).copied().unwrap_or_default();
         self.entry(|entry| (entry.wait, entry.limit) = (wait, wait.limit(self.progress_timeout, expiries)));
     }
 
@@ -306,7 +303,7 @@ impl ProgressWatch {
         let waiting = self.waiting();
         tracing::warn!("{waiting}: {}", waiting.wait.rule().then.replace('`', ""));
         self.expired_at = Some(mono());
-        *lock(&self.state).expiries.entry(waiting.wait).or_default() += 1;
+        *locked(&self.state).expiries.entry(waiting.wait).or_default() += 1;
         self.set_wait(waiting.wait);
         waiting.to_string()
     }
@@ -314,7 +311,7 @@ impl ProgressWatch {
 
 impl Drop for ProgressWatch {
     fn drop(&mut self) {
-        let mut state = lock(&self.state);
+        let mut state = locked(&self.state);
         if let Some(entry) = state.current.remove(&self.id).filter(|_| self.expired_at.is_none()) {
             state.expiries.remove(&entry.wait);
         }

@@ -10,10 +10,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use tamada_os::locked;
 use tokio::sync::oneshot;
 
 use crate::clock;
-use crate::disk::locked;
 
 const FILE: &str = "store.addresses";
 const FILE_MAX_BYTES: u64 = 16 * 1024;

@@ -28,7 +28,7 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -44,6 +44,7 @@ pub(crate) use tables::{Change, Item};
 
 use backend::DiskMonitor;
 use directory::Directory;
+use tamada_os::locked;
 use writer::{Queue, Then};
 
 /// The file format. Increase it when an older version could no longer read the file.
@@ -204,12 +205,6 @@ impl Disk {
         let read = move || error::catch_panic(|| what(&database)).map_err(io::Error::from);
         tokio::task::spawn_blocking(read).await.unwrap_or_else(|_| Err(error::closed()))
     }
-}
-
-/// Ignores poisoning. The data behind these locks is consistent between any two statements, so a panic elsewhere need
-/// not stop the disk.
-pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

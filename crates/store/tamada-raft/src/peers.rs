@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
+use tamada_os::locked;
 
 use crate::client::StoreError;
-use crate::disk::locked;
 use crate::request::{Failure, NodeList, Reply, RequestEnvelope, response_from_bytes};
 use crate::transport::{CallError, Identity, Peer, Role, Security};
 

@@ -4,12 +4,12 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tamada_net::address::{split, unbracket};
+use tamada_os::locked;
 use tokio::sync::mpsc;
 
 use crate::address_book::AddressBook;
 use crate::client::{KeyWatch, StoreError, WatchEnd};
 use crate::clock;
-use crate::disk::locked;
 use crate::peers::{Peers, Rpc};
 use crate::request::{Failure, Hop, Reply, Request, RequestEnvelope, WatchMessage};
 use crate::transport::{CallError, Security, Stream};

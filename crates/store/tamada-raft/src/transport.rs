@@ -42,6 +42,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use ring::pbkdf2;
+use tamada_os::locked;
 use tokio::net::TcpStream;
 
 pub use connection::Stream;
@@ -130,7 +131,7 @@ impl Password {
     /// Shares the key of the last password with this text, because an agent's checks create a client every minute.
     pub fn new(text: impl Into<String>) -> Self {
         static LAST: Mutex<Option<Password>> = Mutex::new(None);
-        let (text, mut last) = (text.into(), crate::disk::locked(&LAST));
+        let (text, mut last) = (text.into(), locked(&LAST));
         last.take_if(|last| last.0.text != text);
         last.get_or_insert_with(|| Self(Arc::new(Secret { text, key: OnceLock::new() }))).clone()
     }

@@ -2,12 +2,12 @@
 //! happened to it, and asks for a backup if that is the cure.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use tamada_backup::{Cure, RepositoryCheck};
 use tamada_model::{JobEnd, Mono, SystemId, Timeline, WalPoint};
-use tamada_os::clock;
+use tamada_os::{clock, locked};
 use tamada_postgres::{PgBackRest, PgError, Postgres, Recheck};
 use tamada_process::runner::{AbortOnDrop, Runner};
 use tamada_wire::backup_tasks::{BackupTasks, Check, Task};
@@ -73,7 +73,7 @@ impl Checker {
 
     /// Only a server that was started by hand writes such WAL, and it leaves no gap in the archive.
     pub fn note_minimal_wal(&self, point: WalPoint) {
-        *self.minimal_wal.lock().unwrap_or_else(PoisonError::into_inner) = Some(point);
+        *locked(&self.minimal_wal) = Some(point);
     }
 
     /// Writes the findings into `tasks`, and returns whether a backup is needed.
@@ -96,13 +96,12 @@ impl Checker {
     }
 
     pub async fn check(&self, repository: &PgBackRest, recheck: Recheck) -> Result<RepositoryCheck, PgError> {
-        let (system, minimal_wal) =
-            (self.state().system, *self.minimal_wal.lock().unwrap_or_else(PoisonError::into_inner));
+        let (system, minimal_wal) = (self.state().system, *locked(&self.minimal_wal));
         repository.check_repository(system, minimal_wal, recheck, clock::now().wall).await
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.state)
     }
 
     async fn read_all(&self) -> Result<Vec<RepositoryCheck>, PgError> {

@@ -1,12 +1,13 @@
 //! Dispatches requests, and serves the read endpoints from the agent's report.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use hyper::body::{Bytes, Incoming};
 use hyper::{Method, Request, Response, StatusCode};
 use serde_json::Value;
 use tamada_backup::CatalogDepth;
 use tamada_model::{Code, MemberName, Now, Report, Severity, Wait, Waiting};
+use tamada_os::locked;
 use tamada_wire::json;
 use tamada_wire::rest::{self, ClusterMode, StatusView, TimedFlags};
 
@@ -210,7 +211,7 @@ struct Rendered {
 impl StatusCache {
     pub fn body(&self, report: &Arc<Report>, now: Now) -> Bytes {
         let timing = StatusView::new(report, now.mono).timed_flags();
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = locked(&self.last);
         match &*last {
             Some(rendered) if Arc::ptr_eq(&rendered.report, report) && rendered.timing == timing => {
                 rendered.body.clone()

@@ -3,10 +3,11 @@
 //! Role, state and WAL position change between two HA cycles. Each page therefore has a maximum age for the facts that it
 //! shows. Under steady load the probe starts shortly before that age is reached, so no request has to wait for it.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use tamada_model::{Mono, Probe, Report, Timeline, peer_timeout};
+use tamada_os::locked;
 use tamada_wire::rest::StatusView;
 
 use super::query::Query;
@@ -111,7 +112,7 @@ impl Refresher {
     }
 
     fn is_first_for(&self, seen_at: Mono) -> bool {
-        self.started_for.lock().unwrap_or_else(PoisonError::into_inner).replace(seen_at) != Some(seen_at)
+        locked(&self.started_for).replace(seen_at) != Some(seen_at)
     }
 }
 

@@ -5,7 +5,7 @@
 
 use std::convert::Infallible;
 use std::pin::Pin;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::task::{Context, Poll};
 
 use hyper::body::{Body, Bytes, Frame, SizeHint};
@@ -15,6 +15,7 @@ use hyper::header::{
 use hyper::{Response, StatusCode, Version};
 use serde_json::Value;
 use tamada_model::{Lsn, Reply, ReplyBody, Wall};
+use tamada_os::locked;
 use tamada_wire::{json, time};
 
 use super::policy::Policy;
@@ -238,7 +239,7 @@ pub(super) struct DateHeader {
 
 impl DateHeader {
     pub fn at(&self, now: Wall) -> HeaderValue {
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = locked(&self.last);
         match &*last {
             Some((second, value)) if *second == now.seconds() => value.clone(),
             Some(_) | None => {

@@ -2,11 +2,12 @@
 //! a certificate refuses no connection.
 
 use std::net::SocketAddr;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use tamada_model::RestApiConfig;
 use tamada_net::tls::{HandshakeError, Reloading, TlsServer, TlsStream};
+use tamada_os::locked;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -65,7 +66,7 @@ impl Tls {
     }
 
     fn warn_once(&self, message: String) {
-        let mut last = self.last_warning.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = locked(&self.last_warning);
         if *last != message {
             warn!("{message}");
             *last = message;

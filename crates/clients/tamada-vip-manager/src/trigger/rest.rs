@@ -4,7 +4,7 @@
 //! hosts would follow the same leader and both take the address. So a further endpoint counts only if its response
 //! names the member that the first endpoint named last or, before the first has ever answered, this host.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use hyper::header::LOCATION;
@@ -13,6 +13,7 @@ use tamada_model::TlsFiles;
 use tamada_net::http::{Response, send};
 use tamada_net::tls::{ClientOptions, Reloading, TlsClient};
 use tamada_os::clock::Deadline;
+use tamada_os::locked;
 use tamada_wire::rest::MemberStatus;
 
 use crate::http::get;
@@ -45,7 +46,7 @@ impl Rest {
     }
 
     fn accept(&self, is_first: bool, response: &Response) -> Result<u16, String> {
-        let mut member = self.member.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut member = locked(&self.member);
         match MemberStatus::parse(&response.body).and_then(|status| status.name) {
             Some(name) if is_first => *member = name,
             Some(name) if name != *member => return Err(format!("it belongs to member {name}, not to {member}")),

@@ -7,12 +7,13 @@
 
 use std::io::Write as _;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use rustix::io::Errno;
 use rustix::net::netdevice::name_to_index;
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, recv, send, socket_with};
 use tamada_model::Mono;
+use tamada_os::locked;
 use tokio::sync::watch;
 
 use super::run::wake_guard;
@@ -100,7 +101,7 @@ struct State {
 impl AddressDeadlines {
     /// With `None`, the guard leaves the address alone. The deadline is in shared memory when this returns.
     pub fn set(&self, address: Address, deadline: Option<Mono>) {
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = locked(&self.0);
         state.deadlines.retain(|(other, _)| !other.is_same_as(&address));
         state.deadlines.extend(deadline.map(|deadline| (address, deadline)));
         if let Some((shm, channel)) = &state.guard
@@ -112,7 +113,7 @@ impl AddressDeadlines {
     }
 
     pub(super) fn connect(&self, guard: Option<(SharedMemory, watch::Sender<Channel>)>) {
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = locked(&self.0);
         if let Some((shm, _)) = &guard {
             state.deadlines.iter().for_each(|(address, deadline)| shm.set_address_deadline(*address, Some(*deadline)));
         }

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use rustix::fs::{MemfdFlags, memfd_create};
 use tamada_model::{PendingConfiguration, units};
+use tamada_os::locked;
 use tamada_process::child;
 use tokio::sync::OnceCell;
 
@@ -94,7 +95,7 @@ impl Validator {
     }
 
     fn checked(&self) -> MutexGuard<'_, BTreeMap<Assignment, Result<(), String>>> {
-        self.checked.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.checked)
     }
 
     /// A refusal may depend on the host, for example on its locales or time zones.
@@ -113,7 +114,7 @@ impl Validator {
 
     /// Logs each warning once, although the same mistake is found at every start and reload.
     pub fn warn(&self, warnings: Vec<String>) {
-        let mut warned = self.warned.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut warned = locked(&self.warned);
         for warning in warnings {
             if !warned.contains(&warning) {
                 tracing::warn!("{warning}");

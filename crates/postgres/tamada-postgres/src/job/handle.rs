@@ -1,9 +1,10 @@
 //! The handle through which a job reports progress and is cancelled.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tamada_model::{ShutdownPosition, State, Wait};
+use tamada_os::locked;
 use tamada_process::child::{ChildError, Interrupt};
 use tokio::sync::{Notify, watch};
 
@@ -97,14 +98,14 @@ pub enum Cancellation {
 
 impl CancelToken {
     pub fn cancel(&self) -> Cancellation {
-        let mut state = self.0.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = locked(&self.0.state);
         state.cancelled = true;
         self.0.cancelled.notify_waiters();
         if state.committed { Cancellation::TooLate } else { Cancellation::InTime }
     }
 
     pub fn is_cancelled(&self) -> bool {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner).cancelled
+        locked(&self.0.state).cancelled
     }
 
     pub async fn cancelled(&self) {
@@ -151,7 +152,7 @@ impl CancelToken {
 
     /// Marks the job's point of no return. Returns `false` if the job was cancelled before.
     pub(crate) fn commit(&self) -> bool {
-        let mut state = self.0.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = locked(&self.0.state);
         state.committed |= !state.cancelled;
         state.committed
     }

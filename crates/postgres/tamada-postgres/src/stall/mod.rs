@@ -21,7 +21,7 @@ mod wait;
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+use std::sync::{Arc, Mutex, MutexGuard, mpsc};
 use std::time::Duration;
 
 use tamada_model::{Awaited, Live, Lsn, Mono, Overdue, Probe, Role};
@@ -38,6 +38,7 @@ use crate::supervisor::Common;
 pub(crate) use crashes::Crashes;
 pub(crate) use login::Logins;
 pub(crate) use processes::Killed;
+use tamada_os::locked;
 use wait::{Wait, Witness};
 
 /// The least time between two rounds of checks. With a `loop_wait` of 1 s, every second HA cycle starts one.
@@ -78,7 +79,7 @@ struct Round {
 
 impl Checks {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.state)
     }
 
     fn start_thread(&self, runner: Runner) -> Option<mpsc::SyncSender<Round>> {

@@ -1,11 +1,12 @@
 //! A check in progress, and what tells a slow one from a stalled one.
 
 use std::fs;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use tamada_model::{Awaited, Lsn, Mono, Overdue};
 use tamada_os::clock::mono;
+use tamada_os::locked;
 
 /// A check is not reported before it has taken this long.
 const LATE: Duration = Duration::from_millis(500);
@@ -68,7 +69,7 @@ struct Pending {
 
 impl Wait {
     fn pending(&self) -> MutexGuard<'_, Option<Pending>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.0)
     }
 
     /// A repeated wait for the same thing keeps its start.

@@ -5,10 +5,11 @@
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use serde_json::{Value, json};
 use tamada_model::{LocalUpgrade, PgMajor, SystemId, UpgradeStage};
+use tamada_os::locked;
 
 use super::refused;
 use crate::PgError;
@@ -127,11 +128,11 @@ impl LastSeen {
             Ok(marker) => Seen { local: marker.map(|marker| marker.local), is_unreadable: false },
             Err(_) => Seen { local: self.get(), is_unreadable: path(data_dir).exists() },
         };
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = seen;
+        *locked(&self.0) = seen;
     }
 
     fn seen(&self) -> Seen {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        *locked(&self.0)
     }
 
     pub fn get(&self) -> Option<LocalUpgrade> {

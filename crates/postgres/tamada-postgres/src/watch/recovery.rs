@@ -8,9 +8,10 @@ use std::time::Duration;
 use rustix::process::Signal;
 use tamada_model::{Live, Lsn, Mono, Probe, Role, Wait};
 use tamada_os::clock::mono;
+use tamada_os::locked;
 use tamada_process::activity::{Activity, Work};
 
-use super::{ProgressWatch, SAMPLE_INTERVAL, lock, with_programs};
+use super::{ProgressWatch, SAMPLE_INTERVAL, with_programs};
 use crate::configure::parameters::Parameters;
 use crate::connect::Connector;
 use crate::guarded::Guarded;
@@ -109,7 +110,7 @@ impl StartupWatch {
     /// For the promotion's job, which knows the replay position and the wait event.
     pub(crate) fn watch_promotion(&self, replayed: Option<Lsn>, wait_event: Option<String>) {
         self.begin_recovery_watch(Wait::Promotion);
-        if let Some(progress) = lock(&self.waits.watches.recovery).as_mut() {
+        if let Some(progress) = locked(&self.waits.watches.recovery).as_mut() {
             if replayed > progress.replayed {
                 progress.watch.record_progress();
             }
@@ -118,12 +119,12 @@ impl StartupWatch {
     }
 
     pub(crate) fn end_recovery_watch(&self) {
-        *lock(&self.waits.watches.recovery) = None;
+        *locked(&self.waits.watches.recovery) = None;
     }
 
     /// Leaves out the commands after one of them has hung. They come back like any other change of the configuration.
     pub(crate) fn suspend_hung_commands(&self, parameters: &mut Parameters) {
-        if lock(&self.waits.watches.state).archive_suspended_until.is_some_and(|until| mono() < until) {
+        if locked(&self.waits.watches.state).archive_suspended_until.is_some_and(|until| mono() < until) {
             // An empty value also overrides one in the base configuration.
             parameters.insert("restore_command".into(), String::new());
             parameters.remove("recovery_end_command");
@@ -145,7 +146,7 @@ impl StartupWatch {
         if self.lifecycle.role() == Role::Promoted {
             return;
         }
-        let mut state = lock(&self.waits.watches.state);
+        let mut state = locked(&self.waits.watches.state);
         if state.archive_retried_for.as_deref() != Some(segment) && state.archive_suspended_until.take().is_some() {
             state.archive_retried_for = Some(segment.to_owned());
         }
@@ -154,7 +155,7 @@ impl StartupWatch {
     /// Does nothing if this step is being watched already.
     fn begin_recovery_watch(&self, step: Wait) {
         let Some(postmaster) = self.connector.postmaster() else { return self.end_recovery_watch() };
-        let (of, mut current) = ((postmaster.pid, step), lock(&self.waits.watches.recovery));
+        let (of, mut current) = ((postmaster.pid, step), locked(&self.waits.watches.recovery));
         if current.as_ref().is_some_and(|progress| progress.of == of) {
             return;
         }
@@ -163,7 +164,7 @@ impl StartupWatch {
         *current = Some(RecoveryProgress { watch, of, replayed: None, wait_event: None, command: None });
         tokio::spawn(async move {
             let is_current =
-                || lock(&startup.waits.watches.recovery).as_ref().is_some_and(|progress| progress.watch.id == id);
+                || locked(&startup.waits.watches.recovery).as_ref().is_some_and(|progress| progress.watch.id == id);
             tokio::time::sleep(SAMPLE_INTERVAL).await;
             while is_current() {
                 let server = startup.waits.sample_server().await;
@@ -180,7 +181,7 @@ impl StartupWatch {
         let may_restart = server.first().is_some_and(|postmaster| self.may_restart_without_archive(postmaster));
         let running = self.connector.postmaster().map(|postmaster| postmaster.pid);
         let may_follow_archive = self.may_follow_archive();
-        let mut current = lock(&self.waits.watches.recovery);
+        let mut current = locked(&self.waits.watches.recovery);
         let progress = current.as_mut().filter(|progress| progress.watch.id == id)?;
         let (postmaster, step) = progress.of;
         let startup = with_programs(server, |process| process.is("startup"));
@@ -193,7 +194,7 @@ impl StartupWatch {
         let wait = progress.observe(&startup, may_restart, may_follow_archive);
         // If the command came back during a long replay, it would hang again, and the replay would start over.
         if step != Wait::Replay && progress.watch.waiting().idle < SLOW_INTERVAL {
-            let until = &mut lock(&self.waits.watches.state).archive_suspended_until;
+            let until = &mut locked(&self.waits.watches.state).archive_suspended_until;
             *until = until.filter(|until| mono() < *until).map(|_| mono() + ARCHIVE_SUSPENSION);
         }
         let remedy = match wait {
@@ -212,7 +213,7 @@ impl StartupWatch {
         match remedy {
             Remedy::TerminateConflicts => self.terminate_conflicts().await,
             Remedy::RestartWithoutArchive(startup) => {
-                lock(&self.waits.watches.state).archive_suspended_until = Some(mono() + ARCHIVE_SUSPENSION);
+                locked(&self.waits.watches.state).archive_suspended_until = Some(mono() + ARCHIVE_SUSPENSION);
                 // PostgreSQL takes a command that is ended by a signal for a fatal error, so the command cannot be
                 // ended alone. The core starts the server again.
                 self.process.stop_now();

@@ -4,11 +4,12 @@ use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use tamada_model::{Mono, Progress, Wait};
 use tamada_os::clock::mono;
+use tamada_os::locked;
 use tamada_process::child::ChildError;
 use tamada_process::{child, pasteable};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
@@ -212,7 +213,7 @@ impl Run {
     }
 
     fn state(&self) -> MutexGuard<'_, RunState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.0)
     }
 
     fn progress(&self) -> Progress {

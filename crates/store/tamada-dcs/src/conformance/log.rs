@@ -1,8 +1,9 @@
 //! Collects the warnings and errors that a future logs.
 
 use std::fmt::{Debug, Write};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
+use tamada_os::locked;
 use tracing::field::Field;
 use tracing::instrument::WithSubscriber;
 use tracing::span::{Attributes, Id, Record};
@@ -14,7 +15,7 @@ pub async fn with_warnings<T>(future: impl Future<Output = T>) -> (T, Vec<String
     let _second = Dispatch::new(NoSubscriber::new());
     let lines = Arc::default();
     let result = future.with_subscriber(Warnings(Arc::clone(&lines))).await;
-    (result, std::mem::take(&mut *lines.lock().unwrap_or_else(PoisonError::into_inner)))
+    (result, std::mem::take(&mut *locked(&lines)))
 }
 
 struct Warnings(Arc<Mutex<Vec<String>>>);
@@ -27,7 +28,7 @@ impl Subscriber for Warnings {
     fn event(&self, event: &Event<'_>) {
         let mut line = String::new();
         event.record(&mut |_: &Field, value: &dyn Debug| write!(line, "{value:?}").unwrap_or_default());
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(line);
+        locked(&self.0).push(line);
     }
 
     fn new_span(&self, _: &Attributes<'_>) -> Id {

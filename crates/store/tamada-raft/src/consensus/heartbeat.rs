@@ -36,6 +36,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use openraft::{LogId, LogIdOptionExt, RaftMetrics, ServerState, Vote};
+use tamada_os::locked;
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 
@@ -44,7 +45,7 @@ use super::idle::{Activity, HeartbeatRoutes, Route};
 use super::log::LogStore;
 use super::{Membership, NodeAddr, Raft};
 use crate::clock;
-use crate::disk::{Disk, locked};
+use crate::disk::Disk;
 
 pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(150);
 /// The time from a leader's message to a follower's first tick. It is well below the election timeout, so that a

@@ -22,8 +22,10 @@
 //! have to guess its age.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
+
+use tamada_os::locked;
 
 use crate::keyspace::{Keyspace, LeaseEvent};
 use crate::{Expiry, LeaseId};
@@ -49,7 +51,7 @@ impl ReceiveTimes {
     }
 
     fn locked(&self) -> MutexGuard<'_, BTreeMap<u64, Duration>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.0)
     }
 }
 

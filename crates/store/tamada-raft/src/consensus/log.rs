@@ -14,12 +14,13 @@
 use std::collections::VecDeque;
 use std::fmt::Debug;
 use std::ops::{Bound, RangeBounds};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{LogId, LogState, OptionalSend, RaftLogReader, Vote};
+use tamada_os::locked;
 use tokio::sync::Notify;
 
 use super::leases::ReceiveTimes;
@@ -101,7 +102,7 @@ impl LogStore {
     }
 
     fn locked(&self) -> MutexGuard<'_, Log> {
-        self.log.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.log)
     }
 
     /// The records with an index in `from..to`, as far as they exist.

@@ -7,9 +7,10 @@
 //! For the same reason an older snapshot must not overwrite a newer one. That could happen when a snapshot arrives from
 //! the leader while the node is still building its own.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use openraft::LogId;
+use tamada_os::locked;
 
 use super::entry;
 use crate::disk::{Change, Disk, Item};
@@ -64,7 +65,7 @@ impl PurgeGate {
     }
 
     fn locked(&self) -> MutexGuard<'_, GateState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.0)
     }
 }
 

@@ -4,12 +4,13 @@
 //! and the entries after it.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::storage::RaftStateMachine;
 use openraft::{AnyError, EntryPayload, LogId, OptionalSend, RaftSnapshotBuilder, Snapshot, StorageIOError};
+use tamada_os::locked;
 use tokio::sync::watch;
 
 use super::leases::{LeaseTimers, ReceiveTimes};
@@ -74,7 +75,7 @@ impl StateMachine {
     }
 
     fn locked(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.state)
     }
 
     pub fn revision(&self) -> Revision {

@@ -16,11 +16,11 @@ use std::time::Duration;
 
 use redb::backends::FileBackend;
 use redb::{BackendError, StorageBackend};
+use tamada_os::locked;
 use tokio::sync::watch;
 use tracing::{error, info};
 
 use super::error::{DiskError, is_disk_full};
-use super::locked;
 use crate::clock;
 
 /// Space is freed by an operator or by log rotation, so half a second is frequent enough.

@@ -6,8 +6,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Condvar, Mutex};
 use std::time::Duration;
 
+use tamada_os::locked;
+
 use super::backend::Fault;
-use super::locked;
 
 /// A temporary directory that is removed when dropped.
 pub(crate) struct Scratch(PathBuf);

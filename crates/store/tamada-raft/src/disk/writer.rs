@@ -10,12 +10,12 @@ use std::thread;
 use std::time::Duration;
 
 use redb::Database;
+use tamada_os::locked;
 use tokio::sync::oneshot;
 use tracing::warn;
 
 use super::backend::DiskMonitor;
 use super::error::{DiskError, catch_panic, closed};
-use super::locked;
 use super::seen::CommitMarker;
 use super::tables::{self, Change};
 use crate::clock;

@@ -15,6 +15,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use openraft::error::{InitializeError, RaftError};
+use tamada_os::locked;
 use tokio::time::sleep;
 
 use super::Node;
@@ -23,7 +24,6 @@ use crate::Command;
 use crate::check_timer::next_check;
 use crate::client::StoreError;
 use crate::consensus::NodeAddr;
-use crate::disk::locked;
 use crate::peers::Introduction;
 use crate::request::{Failure, Hop, Reply, Request, RequestEnvelope};
 use crate::transport::CallError;

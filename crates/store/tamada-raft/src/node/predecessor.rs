@@ -5,11 +5,12 @@
 
 use std::time::Duration;
 
+use tamada_os::locked;
+
 use super::Node;
 use super::members::{PROBE_TIMEOUT, refused};
 use crate::client::MemberStatus;
 use crate::clock;
-use crate::disk::locked;
 use crate::request::Failure;
 
 /// Longer than a stall or the restart of a service. The new host's agent uses the other nodes meanwhile.

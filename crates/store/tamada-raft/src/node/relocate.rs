@@ -11,13 +11,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use tamada_os::locked;
 
 use super::Node;
 use super::members::PROBE_TIMEOUT;
 use crate::check_timer::next_check;
 use crate::clock;
 use crate::consensus::NodeAddr;
-use crate::disk::locked;
 use crate::peers::Move;
 use crate::transport::Identity;
 

@@ -5,12 +5,13 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use openraft::{LogIdOptionExt, ServerState};
+use tamada_os::locked;
 
 use super::Node;
 use crate::client::{LocalStatus, MemberStatus, StoreStatus};
 use crate::clock;
 use crate::consensus::{DISK_TIMEOUT, ELECTION_TIME, Membership, REPLY_PAUSE};
-use crate::disk::{Health, locked};
+use crate::disk::Health;
 use crate::request::{Hop, Reply, Request, RequestEnvelope};
 
 /// The Raft leader, as far as this node knows.

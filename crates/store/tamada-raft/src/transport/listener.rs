@@ -7,13 +7,14 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{Ipv6Addr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tamada_net::tls::with_rustls::{Acceptor as TlsAcceptor, AcceptorOptions};
 use tamada_net::tls::{LoadError, Reloading};
+use tamada_os::locked;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::JoinSet;
@@ -180,7 +181,7 @@ impl Acceptor {
     }
 
     fn handshakes(&self) -> MutexGuard<'_, Handshakes> {
-        self.handshakes.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.handshakes)
     }
 }
 

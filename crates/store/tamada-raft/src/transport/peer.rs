@@ -1,9 +1,10 @@
 //! A handle to a peer, which connects on demand and reconnects after a failure.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
+use tamada_os::locked;
 use tokio::sync::watch;
 
 use super::connection::{Connection, Stream};
@@ -175,11 +176,11 @@ impl Shared {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.state)
     }
 
     fn last_attempt(&self) -> MutexGuard<'_, LastAttempt> {
-        self.last_attempt.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.last_attempt)
     }
 }
 

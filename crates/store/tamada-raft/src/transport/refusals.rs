@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
+
+use tamada_os::locked;
 
 use crate::clock;
 
@@ -45,7 +47,7 @@ impl Refusals {
     }
 
     fn decide(&self, now: Duration, from: Option<IpAddr>, reason: &str) -> LogAction {
-        let mut logged = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut logged = locked(&self.0);
         logged.retain(|_, logged| {
             let for_long = if logged.suppressed > 0 { FORGOTTEN_AFTER } else { LOG_INTERVAL };
             now.saturating_sub(logged.at) < for_long

@@ -10,6 +10,7 @@ use openraft::error::{Fatal, RPCError, RaftError, RemoteError, ReplicationClosed
 use openraft::network::{RPCOption, RaftNetwork, RaftNetworkFactory};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse};
 use openraft::{AnyError, Snapshot, Vote};
+use tamada_os::locked;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
@@ -17,8 +18,8 @@ use super::super::{
     Heartbeat, LeaderQuorum, NodeAddr, PreVote, Proposer, Quorum, Raft, StateMachine, Ticker, TickerNetwork,
     TypeConfig, limit_log_size, message, open, raft_config,
 };
+use crate::disk::Disk;
 use crate::disk::testing::{Faults, Scratch};
-use crate::disk::{Disk, locked};
 use crate::{Command, Keys, Op, Previous, Put, Range, Txn, Update};
 
 /// Only guards against a hanging test on a busy machine.

@@ -6,10 +6,11 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use fastrand::Rng;
+use tamada_os::locked;
 
+use super::super::Disk;
 use super::super::backend::Fault;
 use super::super::testing::Scratch;
-use super::super::{Disk, locked};
 use super::{Progress, stored};
 
 const ROUNDS: usize = 40;
