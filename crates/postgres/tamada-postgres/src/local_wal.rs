@@ -40,7 +40,7 @@ pub(crate) struct ReplayProgress(Option<(Lsn, Mono)>);
 /// startup process is never seen waiting.
 const STALL_TIME: Duration = Duration::from_secs(10);
 
-/// pg_controldata reads one small file.
+/// For reading `pg_control`, and running pg_controldata if it has changed.
 pub(crate) const CONTROL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The fingerprint is read from two small files.
 const FINGERPRINT_TIMEOUT: Duration = Duration::from_secs(1);

@@ -12,7 +12,7 @@ use crate::PgError;
 use crate::tools::{Tool, Tools};
 
 /// pg_controldata reads one small file. If it takes longer, the disk hangs.
-const TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct ControlData {

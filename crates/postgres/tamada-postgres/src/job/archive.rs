@@ -10,6 +10,7 @@ use super::{CancelToken, JobHandle};
 use crate::archiver::kept_wal::Keep;
 use crate::inspect::control;
 use crate::inspect::wal_sample::SegmentPosition;
+use crate::local_wal::CONTROL_TIMEOUT;
 use crate::markers::Marker;
 use crate::{PgError, Postgres, wal};
 
@@ -152,7 +153,6 @@ impl Postgres {
 
 /// A step that was refused is tried again at once, and would run `archive_command` each time.
 const RETRY_PAUSE: Duration = Duration::from_secs(3);
-const CONTROL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The default `ttl`.
 const LAST_SEGMENT_TIMEOUT: Duration = Duration::from_secs(30);

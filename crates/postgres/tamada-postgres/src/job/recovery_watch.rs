@@ -20,7 +20,6 @@ use crate::inspect::recovery_log::{RecoveryEnd, RecoveryLog};
 use crate::{PgError, Postgres};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-const CONTROL_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_READ: u64 = 1 << 20;
 
 pub(super) struct RecoveryWatch {
@@ -45,7 +44,7 @@ impl Postgres {
         if log.end != Some(RecoveryEnd::EndOfWal) {
             return Some(text);
         }
-        let data = control::run_pg_controldata(self.tools(), &self.data_dir(), CONTROL_TIMEOUT).await.ok();
+        let data = control::run_pg_controldata(self.tools(), &self.data_dir(), control::TIMEOUT).await.ok();
         let size = data.and_then(|data| SegmentSize::new(control::segment_size(&data.control)?));
         if let Some(missing) = size.and_then(|size| log.missing_segment(size)) {
             text += &format!("; the next segment, {missing}, was not found");

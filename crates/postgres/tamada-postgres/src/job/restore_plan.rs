@@ -2,7 +2,6 @@
 //! operator's request and prepares the restore, so that a plan is refused before the cluster stops.
 
 use std::path::PathBuf;
-use std::time::Duration;
 
 use tamada_model::{Lineage, RecoveryTarget, RestorePlan, WalPoint};
 
@@ -12,8 +11,6 @@ use crate::pgbackrest::ArchivedHistory;
 use crate::storage::placement::{Placement, RestoreSource};
 use crate::tools::Tool;
 use crate::{PgError, Postgres};
-
-const CONTROL_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) struct PreparedRestore {
     pub placement: Placement,
@@ -63,7 +60,7 @@ impl Postgres {
 
     /// Whether the position lies in the history of the local data; `None` if its timeline cannot be read.
     async fn descends_from(&self, position: WalPoint) -> Option<bool> {
-        let data = control::run_pg_controldata(self.tools(), &self.data_dir(), CONTROL_TIMEOUT).await.ok()?;
+        let data = control::run_pg_controldata(self.tools(), &self.data_dir(), control::TIMEOUT).await.ok()?;
         let local = data.control.timeline()?;
         let file = self.files(move |config| Ok(history::lineage(&config.data_dir, local))).await.ok()?;
         Some(file.unwrap_or_else(|| Lineage::new([], local)).passes_through(position))

@@ -1,7 +1,5 @@
 //! The order of the steps in each job and task, and the stage of the marker between them.
 
-use std::time::Duration;
-
 use tamada_model::UpgradeStage::{Building, Built, Exchanged, Exchanging, Preparing};
 use tamada_model::{
     FollowUp, FollowUps, JobEnd, Role, SystemId, UpgradeCheck, UpgradeJob, UpgradePlan, UpgradeTask, Wait,
@@ -12,9 +10,8 @@ use super::marker::Marker;
 use super::{MajorUpgrade, Step, refused};
 use crate::inspect::{control, data_dir};
 use crate::job::Outcome;
+use crate::local_wal::CONTROL_TIMEOUT;
 use crate::{JobHandle, PgError, Postgres, markers};
-
-const CONTROL_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Postgres {
     pub(crate) async fn run_upgrade_job(&self, job: &UpgradeJob, handle: &JobHandle) -> Outcome {
@@ -128,7 +125,7 @@ impl<'s> Step<'s> {
     }
 
     async fn end_building(&self, mut marker: Marker, expected: Option<SystemId>) -> Result<(), PgError> {
-        let new = control::run_pg_controldata(&self.tools.of(marker.to), &marker.new_dir(), CONTROL_TIMEOUT).await?;
+        let new = control::run_pg_controldata(&self.tools.of(marker.to), &marker.new_dir(), control::TIMEOUT).await?;
         if new.system_id.is_none() || expected.is_some_and(|id| new.system_id != Some(id)) {
             return Err(refused("the new data directory does not have the system ID of this upgrade"));
         }
