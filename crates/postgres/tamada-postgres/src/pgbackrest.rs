@@ -315,12 +315,13 @@ pub(crate) fn command(config: &PgBackRestConfig, verb: &str) -> tokio::process::
     command
 }
 
-/// The options of every restore.
+/// The arguments of a restore. `placement` has the options that say where the files go.
 ///
 /// `--type=standby` makes sure that the restored files cannot become a primary by themselves. The replay gets the
 /// timeline from the agent; for any other than the backup's, newer versions of pgBackRest demand a history file.
-pub(crate) fn restore_options(plan: &tamada_model::RestorePlan) -> [String; 3] {
-    [format!("--set={}", plan.backup), "--target-timeline=current".to_owned(), "--type=standby".to_owned()]
+pub(crate) fn restore_arguments(config: &PgBackRestConfig, plan: &RestorePlan, placement: Vec<String>) -> Vec<String> {
+    let source = [format!("--set={}", plan.backup), "--target-timeline=current".into(), "--type=standby".into()];
+    [options(config), source.into(), placement, vec!["restore".into()]].concat()
 }
 
 /// A `restore_command` that reads the repository.

@@ -7,6 +7,7 @@ use std::{fs, io};
 
 use tamada_model::{Lsn, RestorePlan, SegmentSize, Wait};
 use tamada_pg_client::Client;
+use tamada_process::child;
 use tokio::process::Command;
 use tokio::sync::watch;
 
@@ -80,15 +81,14 @@ impl RestoredCopy {
 
     fn restore_command(&self, plan: &RestorePlan, manifest: &Manifest) -> Result<Command, PgError> {
         let (tool, directory) = (self.repository.tool()?, self.directory.display());
-        let mut command = pgbackrest::command(&tool, "restore");
+        let mut options = Vec::from(ISOLATION.map(String::from));
         // A restore empties the spool directory, which the member's archiver may be using.
         let paths = [("pg1", "data"), ("spool", "spool"), ("lock", "lock")];
-        command.args(ISOLATION).args(paths.map(|(option, name)| format!("--{option}-path={directory}/{name}")));
+        options.extend(paths.map(|(option, name)| format!("--{option}-path={directory}/{name}")));
         let oids = manifest.tablespaces.iter().map(|(oid, _)| oid);
-        command.args(oids.map(|oid| format!("--tablespace-map={oid}={directory}/tablespace-{oid}")));
-        command.args(manifest.tablespaces.is_empty().then_some("--reset-tablespace-map"));
-        command.args(pgbackrest::restore_options(plan));
-        Ok(command)
+        options.extend(oids.map(|oid| format!("--tablespace-map={oid}={directory}/tablespace-{oid}")));
+        options.extend(manifest.tablespaces.is_empty().then(|| "--reset-tablespace-map".to_owned()));
+        Ok(child::with_args(child::command(&tool.program), pgbackrest::restore_arguments(&tool, plan, options)))
     }
 
     async fn run_restore(&self, command: Command, progress: &watch::Sender<CopyProgress>) -> Result<(), PgError> {

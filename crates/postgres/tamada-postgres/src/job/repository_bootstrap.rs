@@ -99,9 +99,7 @@ impl Postgres {
             self.use_programs(Some(major));
         }
         let mut words = vec![tool.program.display().to_string()];
-        words.extend(pgbackrest::options(&tool));
-        words.extend(pgbackrest::restore_options(plan));
-        words.push("restore".to_owned());
+        words.extend(pgbackrest::restore_arguments(&tool, plan, Vec::new()));
         let words: Vec<String> = words.iter().map(|word| pasteable::quote(word).to_string()).collect();
         let mut recovery = json!({
             "restore_command": pgbackrest::restore_command(&tool, &data_dir),

@@ -350,14 +350,12 @@ fn supply_base_conf(config: &PostgresConfig, markers: &Markers) -> Result<(), Pg
 }
 
 fn restore_command(tool: &PgBackRestConfig, plan: &RestorePlan, data_dir: &Path, placement: &Placement) -> Command {
-    let mut command = child::command(&tool.program);
-    command.args(pgbackrest::options(tool)).arg(format!("--pg1-path={}", data_dir.display()));
-    command.args(pgbackrest::restore_options(plan)).args(placement.has_links.then_some("--no-link-all"));
+    let mut options = vec![format!("--pg1-path={}", data_dir.display()), "--delta".to_owned()];
+    options.extend(placement.has_links.then(|| "--no-link-all".to_owned()));
     for (option, map) in [("link-map", &placement.link_map), ("tablespace-map", &placement.tablespace_map)] {
-        command.args(map.iter().map(|(name, path)| format!("--{option}={name}={}", path.display())));
+        options.extend(map.iter().map(|(name, path)| format!("--{option}={name}={}", path.display())));
     }
-    command.args(["--delta", "restore"]);
-    command
+    child::with_args(child::command(&tool.program), pgbackrest::restore_arguments(tool, plan, options))
 }
 
 pub(crate) fn target_parameter(target: &RecoveryTarget) -> (&'static str, String) {
