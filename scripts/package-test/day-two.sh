@@ -13,9 +13,13 @@ run_line=quietly
 # A switchover of an unoptimized build on a busy machine.
 longest_pause=10
 
+# Prints each command of a page after its heading and a tab.
+commands_of() { # PAGE
+  awk '/^#/ { sub(/^#+ /, ""); heading = $0 } /^```/ { code = $0 == "```sh"; next } code { print heading "\t" $0 }' "$1"
+}
+
 commands_under() { # HEADING [PAGE]
-  awk -v heading="$1" '/^#/ { sub(/^#+ /, ""); found = $0 == heading } /^```/ { code = $0 == "```sh"; next } found && code' \
-    "${2:-$day_two_page}"
+  commands_of "${2:-$day_two_page}" | awk -F '\t' -v heading="$1" '$1 == heading' | cut -f 2-
 }
 
 run_as_printed() { # HEADING [PAGE]
@@ -175,8 +179,7 @@ by_section() { sort --stable --field-separator=$'\t' --key=1,1; }
 
 # A scenario may take the sections in any order, but the commands of a section only in the page's.
 ran_every_command_of() { # PAGE
-  awk '/^#/ { sub(/^#+ /, ""); heading = $0 } /^```/ { code = $0 == "```sh"; next } code { print heading "\t" $0 }' "$1" |
-    by_section | diff - <(by_section <"$work/commands-run") || fail "$1 has other commands, or another order."
+  commands_of "$1" | by_section | diff - <(by_section <"$work/commands-run") || fail "$1 has other commands, or another order."
   : >"$work/commands-run"
 }
 
