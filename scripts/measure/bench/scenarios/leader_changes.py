@@ -21,23 +21,15 @@ from ..init_pooler import LOCAL, InitPooler
 from ..model import BenchError, Sample, System
 from ..pgbench import Load
 from ..reconnecting_load import ReconnectingLoad
+from ..tables import CLIENTS, CONNECTIONS, DIRTY_PAGES, TABLES, UPDATE, UPDATES_PER_SECOND, pgbench_options
 from ..waiting import random_phase, wait_for
 
 RUNS = 3
-TABLES, CONNECTIONS, UPDATES_PER_SECOND = 2000, 500, 50
-CLIENTS = "select count(*) from pg_stat_activity where application_name = 'pgbench'"
-DIRTY_PAGES = "update t1 set updates = updates + 1"
-UPDATE = "update t{} set updates = updates + 1 where id = 1"
 # No statement is slow, because PAUSE would wait for it.
 FOR_DRIVERS = """create function write(number int, seconds int) returns void language sql
     as 'insert into probe values (-number - 1)'; grant all on all tables in schema public to app"""
 
 Result = tuple[Writer, dict[str, float]]
-
-
-def pgbench_options(cluster: InitCluster) -> list[str]:
-    script = f"\\set n random(0, {TABLES - 1})\n{UPDATE.format(':n')}"
-    return [f"--file={cluster.env.write('update.sql', script)}", f"--rate={UPDATES_PER_SECOND}"]
 
 
 @dataclass
@@ -114,7 +106,7 @@ class LeaderChanges:
             return sum("pgbench" in row for row in pooler.console.execute("SHOW CLIENTS")) >= CONNECTIONS
 
         pooler.send_to(primary if pair else None)
-        options, earlier = pgbench_options(self.cluster), errors()
+        options, earlier = pgbench_options(self.cluster.env), errors()
         load = Load(
             self.cluster, LOCAL, POSTGRES_PORT, *options, clients=CONNECTIONS, host=pooler.host, login=pooler.login
         )
@@ -146,7 +138,7 @@ class LeaderChanges:
 
     def _lost_host(self, primary: Member, pair: BarePair | None) -> Result:
         cluster, host = self.cluster, primary.host
-        load = Load(cluster, host.address, POSTGRES_PORT, *pgbench_options(cluster), clients=CONNECTIONS)
+        load = Load(cluster, host.address, POSTGRES_PORT, *pgbench_options(cluster.env), clients=CONNECTIONS)
         wait_for("the clients have connected", lambda: int(cluster.sql(primary, CLIENTS)) == CONNECTIONS, interval=0.5)
         if not pair:
             wait_for("fast failover is in force", lambda: "fast failover is in force" in cluster.output("why"))

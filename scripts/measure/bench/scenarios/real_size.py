@@ -14,6 +14,7 @@ from dataclasses import replace
 from functools import partial
 from itertools import product
 
+from .. import tables
 from ..client import Writer
 from ..cluster import POSTGRES_PORT, SCOPE, Member
 from ..init_cluster import InitCluster
@@ -21,24 +22,12 @@ from ..job import Environment
 from ..model import BenchError, Sample, System
 from ..observer import Observer
 from ..pgbench import Load
+from ..tables import CLIENTS, CONNECTIONS, DIRTY_PAGES, TABLES, pgbench_options
 from ..waiting import wait_for
 from .false_failovers import primary_identity
-from .leader_changes import (
-    CLIENTS,
-    CONNECTIONS,
-    DIRTY_PAGES,
-    TABLES,
-    LeaderChanges,
-    pgbench_options,
-)
+from .leader_changes import LeaderChanges
 from .major_upgrade import NEW, OLD
 
-LARGE_TABLES, LARGE_SHARE = 10, 0.9
-PAGES_PER_GIB = 2**30 // 8192
-# With this fill factor and width, each row takes a page. The files have their full size, and cost little WAL and CPU.
-CREATE = """create table t{number} (id int primary key, updates int default 0, filler text default repeat('x', 400))
-    with (fillfactor = 10); copy t{number} (id) from program 'seq {rows}' with (freeze);"""
-PARAMETERS = f"max_connections: {CONNECTIONS + 50}, shared_buffers: 1GB, "
 # Two members, a rewritten table, the WAL and the backups; and what is left for others.
 DISK_PER_GIB, DISK_RESERVE_GIB = 2.7, 8
 MAX_SILENCE = 30
@@ -58,10 +47,6 @@ class LifeCycle:
         self._writers: list[Writer] = []
         self._load: Load | None = None
 
-    def _rows(self, table: int) -> int:
-        share = LARGE_SHARE / LARGE_TABLES if table < LARGE_TABLES else (1 - LARGE_SHARE) / (TABLES - LARGE_TABLES)
-        return max(1, int(self._size * PAGES_PER_GIB * share))
-
     def _sql(self, statement: str) -> str:
         return self.cluster.sql(self.cluster.wait_for_primary(), statement).strip()
 
@@ -80,16 +65,15 @@ class LifeCycle:
         if shutil.disk_usage(cluster.env.network.directory).free < needed * 2**30:
             raise BenchError(f"the disk needs {needed:.0f} GiB free; lower --size-gib, or name another with --work")
         backup = {"pgbackrest": {"program": str(settings.pgbackrest)}}
-        cluster.bootstrap(sections={"backup": backup}, edits={" parameters: {": f" parameters: {{{PARAMETERS}"})
+        cluster.bootstrap(sections={"backup": backup}, edits=tables.parameter_edits())
         (replica,) = cluster.replicas(cluster.wait_for_quorum())
         assert replica.agent
         replica.agent.terminate()
         replica.agent.wait(60)
         replica.kill()
         shutil.rmtree(cluster.data_dir(replica.host))
-        small = (range(first, min(first + 100, TABLES)) for first in range(LARGE_TABLES, TABLES, 100))
-        for batch in [*([number] for number in range(LARGE_TABLES)), *small]:
-            self._sql("".join(CREATE.format(number=number, rows=self._rows(number)) for number in batch))
+        for statements in tables.creations(self._size):
+            self._sql(statements)
             os.sync()
         self.totals["size_gib"] = int(self._sql("select pg_database_size('postgres')")) / 2**30
         return replica
@@ -101,7 +85,7 @@ class LifeCycle:
             self._load.kill()
         wait_for("the clients have left", lambda: int(self._sql(CLIENTS)) == 0, interval=0.5)
         address = cluster.wait_for_primary().host.address
-        self._load = Load(cluster, address, POSTGRES_PORT, *pgbench_options(cluster), clients=CONNECTIONS)
+        self._load = Load(cluster, address, POSTGRES_PORT, *pgbench_options(cluster.env), clients=CONNECTIONS)
         wait_for("the clients have connected", lambda: int(self._sql(CLIENTS)) == CONNECTIONS, interval=0.5)
 
     def _writer(self) -> Writer:
@@ -232,8 +216,9 @@ class LifeCycle:
     def check_rows(self, step: str) -> None:
         """In the table that was dropped, the updated one, the rewritten one, and a small one."""
         for member, table in product(self.cluster.members, (0, 1, 2, TABLES - 1)):
-            if (rows := int(self.cluster.sql(member, f"select count(*) from t{table}"))) != self._rows(table):
-                self.problems.append(f"{step}: t{table} on {member.host.name} has {rows} of {self._rows(table)} rows")
+            rows = int(self.cluster.sql(member, f"select count(*) from t{table}"))
+            if rows != (expected := tables.rows(table, self._size)):
+                self.problems.append(f"{step}: t{table} on {member.host.name} has {rows} of {expected} rows")
 
 
 def life_cycle(env: Environment) -> Iterator[Sample]:

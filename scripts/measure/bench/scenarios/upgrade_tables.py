@@ -12,21 +12,19 @@ from ..job import Environment
 from ..model import BenchError, Sample, System
 from ..network import Command
 from ..pgbench import Load
+from ..tables import BATCH, CLIENTS, CONNECTIONS, CREATE, TABLES, parameter_edits, pgbench_options
 from ..waiting import wait_for
-from .leader_changes import CLIENTS, CONNECTIONS, TABLES, pgbench_options
 from .major_upgrade import NEW, OLD, await_version, request_upgrade
-from .real_size import CREATE, PARAMETERS
 
 # As many rows as a small table has at 10 GiB, so that pg_upgrade has as many statistics to carry over.
 FILL = CREATE.partition(";")[0] + "; insert into t{number} select generate_series(1, 65), 0, '';"
-BATCH = 100
 
 
 def _start(env: Environment) -> InitCluster:
     assert env.settings.majors
     env = replace(env, settings=replace(env.settings, pg_bin=env.settings.majors / f"{OLD}/bin"))
     cluster = InitCluster(env, System.TAMADA, has_witness=True)
-    cluster.bootstrap(edits={" parameters: {": f" parameters: {{{PARAMETERS}"})
+    cluster.bootstrap(edits=parameter_edits())
     primary = cluster.wait_for_quorum()
     for first in range(0, TABLES, BATCH):
         cluster.sql(primary, "".join(FILL.format(number=number) for number in range(first, first + BATCH)))
@@ -40,7 +38,7 @@ def _start(env: Environment) -> InitCluster:
 
 
 def _connect_clients(cluster: InitCluster, primary: Member) -> Writer:
-    Load(cluster, primary.host.address, POSTGRES_PORT, *pgbench_options(cluster), clients=CONNECTIONS)
+    Load(cluster, primary.host.address, POSTGRES_PORT, *pgbench_options(cluster.env), clients=CONNECTIONS)
     wait_for("the clients have connected", lambda: int(cluster.sql(primary, CLIENTS)) == CONNECTIONS, interval=0.5)
     return Writer(cluster.app, cluster.addresses(), POSTGRES_PORT)
 
