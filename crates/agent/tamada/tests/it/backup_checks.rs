@@ -62,7 +62,8 @@ fn wait_until_no_task_is_due(cluster: &TestCluster) {
 
 /// Takes a good backup, and then a damaged one. Returns the words that name its file.
 fn back_up_a_damaged_page(cluster: &TestCluster) -> String {
-    cluster.sql(0, "create table t as select generate_series(1, 5000)").unwrap();
+    // A vacuum would write the intact page from memory over the damaged one.
+    cluster.sql(0, "create table t with (autovacuum_enabled = off) as select generate_series(1, 5000)").unwrap();
     let file = cluster.sql(0, "select pg_relation_filepath('t')").unwrap();
     assert!(!ctl(cluster, &["backup"], 0, &["Repo1: 20", "repo2: 20"]).contains("WARNING"));
 
