@@ -84,8 +84,10 @@ fn a_copy_goes_when_it_is_incomplete_expired_or_in_the_way() {
         wait("the incomplete copy is removed", || (!copy.exists()).then_some(()));
         roles(&hosts);
 
-        let output = hosts.succeeds(0, &restore);
-        assert_eq!(hosts.succeeds(0, &restore), output, "a repetition finds the same copy");
+        // The lines of progress before it depend on the machine's speed.
+        let result = || hosts.succeeds(0, &restore).split_once("The copy is ready").unwrap().1.to_owned();
+        let output = result();
+        assert_eq!(result(), output, "a repetition finds the same copy");
         let doctor = hosts.run(0, "tamadactl doctor").unwrap_or_else(|output| output);
         assert!(doctor.contains("restored-copy") && doctor.contains("the last backup ended"), "{doctor}");
         hosts.cluster.kill_host(host);
