@@ -63,7 +63,7 @@ def parser() -> argparse.ArgumentParser:
     add = result.add_argument
     add("--output", type=absolute, required=True, metavar="DIR", help="a new directory for the results and logs")
     add("--tamada", type=absolute, metavar="FILE", help="Tamada's binary")
-    add("--baseline", type=absolute, metavar="FILE", help="an earlier binary of Tamada, for the scenario idle-agent")
+    add("--baseline", type=absolute, metavar="FILE", help="an earlier binary of Tamada, for headline and idle-agent")
     add("--patroni", type=absolute, metavar="FILE", help="Patroni's program")
     add("--vip-manager", type=absolute, metavar="FILE", help="vip-manager's binary")
     add("--consul", type=absolute, metavar="FILE", help="Consul's binary")
@@ -76,7 +76,7 @@ def parser() -> argparse.ArgumentParser:
     add("--scenario", action="append", choices=plan.SCENARIOS, help="may be repeated (default: all)")
     add("--system", choices=[system.value for system in System], help="default: both")
     add("--runs", type=positive, default=PUBLISHED_RUNS, help="repetitions (default: %(default)s)")
-    add("--failovers", type=positive, default=20, help="of fast-failover (default: %(default)s)")
+    add("--failovers", type=positive, default=20, help="with fast_failover (default: %(default)s)")
     add("--switchovers", type=positive, default=20, help="switchovers through PgBouncer (default: %(default)s)")
     add(
         "--seconds",
@@ -113,6 +113,10 @@ def check_machine(options: argparse.Namespace) -> None:
         sys.exit(f"{options.output} exists; name a new directory with --output")
     if not options.work.is_dir() or options.work.resolve().is_relative_to("/dev/shm"):
         sys.exit(f"--work {options.work} must be a directory outside /dev/shm")
+    if options.work.resolve().is_relative_to("/tmp") and {"headline", "drivers"} & set(
+        options.scenario or plan.SCENARIOS
+    ):
+        sys.exit(f"--work {options.work} must be outside /tmp, because each host of headline and drivers has its own")
     if options.user not in (user.pw_name for user in pwd.getpwall() if user.pw_uid != 0):
         sys.exit(f"--user {options.user} must be an existing user other than root")
 
@@ -120,8 +124,6 @@ def check_machine(options: argparse.Namespace) -> None:
 def selected_trials(options: argparse.Namespace) -> list[Trial]:
     if options.together and options.publish:
         sys.exit("applications that run --together slow each other down; leave out --publish")
-    if options.work.resolve().is_relative_to("/tmp"):
-        sys.exit(f"--work {options.work} must be outside /tmp, because each host of the scenario drivers has its own")
     if not options.driver_dir:
         sys.exit("--driver-dir is missing; start the benchmark with scripts/bench.sh")
     return driver_cases.trials(
@@ -132,7 +134,11 @@ def selected_trials(options: argparse.Namespace) -> list[Trial]:
 def versions(settings: Settings, scenarios: list[str], dcses: list[Dcs], trials: list[Trial]) -> dict[str, str]:
     """The version of each program that the run needs. Exits if one is missing."""
     needed: dict[str, str | Path | None] = {"etcd": "etcd", "postgres": settings.pg_bin / "postgres"}
-    if any(Route.POOLER in trial.routes for trial in trials):
+    if "headline" in scenarios:
+        needed["driver-dir"] = settings.drivers and settings.drivers / "python/bin/python"
+        # It sets up the peer's cluster too.
+        needed["tamada"] = settings.tamada
+    if "headline" in scenarios or any(Route.POOLER in trial.routes for trial in trials):
         needed["new-pgbouncer"] = settings.new_pgbouncer
     if any(trial.event is Event.MAJOR_UPGRADE for trial in trials):
         needed["majors"] = settings.majors and settings.majors / "18/bin/postgres"
@@ -151,7 +157,7 @@ def versions(settings: Settings, scenarios: list[str], dcses: list[Dcs], trials:
         needed["baseline"] = settings.baseline
     if System.PEER in settings.systems:
         needed["patroni"] = settings.patroni
-        if not set(scenarios).isdisjoint([*plan.ROUTING, "fast-failover", "drivers"]):
+        if not set(scenarios).isdisjoint([*plan.ROUTING, "fast-failover", "drivers", "headline"]):
             needed |= {"vip-manager": settings.vip_manager, "haproxy": "haproxy"}
     if "dcs" in scenarios and Dcs.CONSUL in dcses:
         needed["consul"] = settings.consul

@@ -10,7 +10,7 @@ from typing import Self
 from psycopg import OperationalError, pq
 from psycopg.pq.abc import PGconn
 
-from .cluster import Cluster, conninfo
+from .cluster import Cluster, Member, conninfo
 from .model import BenchError
 from .network import Host
 from .waiting import wait_for
@@ -79,9 +79,10 @@ class Writer:
     def longest_gap(self, since: float = 0) -> float:
         return max(later - earlier for earlier, later in pairwise(self._commits) if later >= since)
 
-    def longest_shutdown_gap(self) -> float:
+    def longest_shutdown_gap(self, since: float = 0) -> float:
         """A session that is being shut down may acknowledge its last commit late, so one commit does not end a gap."""
-        return max(later - earlier for earlier, later in zip(self._commits, self._commits[2:], strict=False))
+        spans = zip(self._commits, self._commits[2:], strict=False)
+        return max(later - earlier for earlier, later in spans if later >= since)
 
     def last_commit(self) -> float:
         return self._commits[-1]
@@ -95,9 +96,9 @@ class Writer:
         first = self._commits.index(self.server_since)
         return self._commits[first - 2], self._commits[first]
 
-    def lost_commits(self, cluster: Cluster) -> int:
+    def lost_commits(self, cluster: Cluster, primary: Member | None = None) -> int:
         """The acknowledged rows that the primary does not have."""
-        present = cluster.sql(cluster.wait_for_primary(), "select number from probe")
+        present = cluster.sql(primary or cluster.wait_for_primary(), "select number from probe")
         return len(self._acknowledged - set(map(int, present.split())))
 
     def _run(self) -> None:

@@ -114,7 +114,7 @@ class Cluster:
                 "agent", as_user(settings.user, command, manages_addresses=is_tamada and self._has_vip)
             )
         if self._has_vip and not is_tamada and (member.vip_manager is None or member.vip_manager.poll() is not None):
-            member.vip_manager = host.spawn("vip-manager", self._vip_manager(host))
+            member.vip_manager = host.spawn("vip-manager", self.vip_manager(host))
 
     def dcs_sections(self, own: Host | None = None) -> dict[str, object]:
         hosts = [member.host for member in self.members]
@@ -152,7 +152,7 @@ class Cluster:
             configuration["vip"] = {"addresses": [{"address": f"{VIP}/24", "interface": INTERFACE}]}
         return configuration
 
-    def _vip_manager(self, host: Host) -> Command:
+    def vip_manager(self, host: Host) -> Command:
         return [
             str(self.env.settings.vip_manager),
             f"--ip={VIP}",

@@ -75,6 +75,16 @@ def _serve(env: Environment, host: Host, name: str, command: Command) -> Process
     return host.spawn(name, as_user(env.settings.user, command))
 
 
+def start_etcd_node(env: Environment, host: Host, nodes: Sequence[Host]) -> None:
+    """Starts one node of a cluster, also again. It answers once a majority runs."""
+    url, peer_urls = f"http://{host.address}:{ETCD_PORT}", {n: f"http://{n.address}:{ETCD_PORT + 1}" for n in nodes}
+    options = [f"--name={host.name}", f"--data-dir={host.name}-etcd"]
+    options += [f"--listen-client-urls={url}", f"--advertise-client-urls={url}"]
+    options += [f"--listen-peer-urls={peer_urls[host]}", f"--initial-advertise-peer-urls={peer_urls[host]}"]
+    options += ["--initial-cluster=" + ",".join(f"{node.name}={peer}" for node, peer in peer_urls.items())]
+    _serve(env, host, "etcd", ["etcd", *options])
+
+
 def start_etcd(env: Environment, host: Host, *options: str) -> Process:
     url = f"http://{host.address}:{ETCD_PORT}"
     addresses = [f"--listen-client-urls={url}", f"--advertise-client-urls={url}"]

@@ -6,11 +6,12 @@ This module mounts over the system's directories, and so runs only inside a job'
 import re
 import shlex
 import shutil
+import subprocess
 import tempfile
 from pathlib import Path
 
 from .model import BenchError
-from .network import INIT, Command, Host, Process, as_user, run
+from .network import INIT, PATH, Command, Host, Process, as_user, run
 
 UNITS = Path(__file__).parents[3] / "packaging/systemd"
 SERVER_STATE = "/var/lib/postgresql"
@@ -102,7 +103,18 @@ class Machine:
         for key, parent in {"RuntimeDirectory": "/run", "StateDirectory": "/var/lib"}.items():
             for name in keys.get(key, "").split():
                 self._create(f"{parent}/{name}", keys["User"])
-        command = as_user(keys["User"], shlex.split(keys["ExecStart"]), manages_addresses="AmbientCapabilities" in keys)
+        command = shlex.split(keys["ExecStart"])
+        return self.spawn(log, as_user(keys["User"], command, manages_addresses="AmbientCapabilities" in keys))
+
+    def spawn(self, log: str, command: Command) -> Process:
         # An agent recognizes processes by their directories, which have the same names on all hosts.
         own_processes = ["unshare", "--pid", "--ipc", "--fork", "--mount-proc", *INIT]
         return self.host.spawn(log, [*own_processes, *self._enter, *command])
+
+    def quick_entry(self) -> Command:
+        """A prefix that gives a command this host's directories within milliseconds. It is valid until `boot`."""
+        holds = [*self._enter, "sh", "-c", "echo; exec sleep infinity"]
+        holder = subprocess.Popen(holds, env={"PATH": PATH}, stdout=subprocess.PIPE)
+        assert holder.stdout
+        holder.stdout.readline()
+        return ["nsenter", f"--target={holder.pid}", "--mount"]

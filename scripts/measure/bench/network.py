@@ -121,6 +121,12 @@ class Host:
                 start_new_session=True,
             )
 
+    def limit_rate(self, rate: str) -> None:
+        """What the host sends waits in a queue, as for a link of that speed."""
+        self.run(
+            ["tc", "qdisc", "add", "dev", INTERFACE, "root", "tbf", "rate", rate, "burst", "128k", "latency", "5ms"]
+        )
+
     def connect(self) -> None:
         run(["ip", "link", "set", "dev", self.name, "master", "switch", "up"])
 

@@ -15,6 +15,7 @@ from .scenarios import (
     failover,
     false_failovers,
     fast_failover,
+    headline,
     idle,
     idle_routers,
     major_upgrade,
@@ -40,7 +41,10 @@ WITH_INIT = ("primary-hangs", "standby-stalls", "minority", "saturated", "idle-a
 FAILURES = ("failover", "commit-stall", "dcs-outage", "fast-failover", "false-alarms")
 UPGRADES = ("major-upgrade", "upgrade-tables", "real-size")
 AT_SIZE = (*UPGRADES, "endurance")
-SCENARIOS = ("drivers", *FAILURES, "dcs", "resources", "false-failovers", "scale", *ROUTING, *WITH_INIT, *AT_SIZE)
+SCENARIOS = (
+    *("headline", "drivers", *FAILURES, "dcs", "resources", "false-failovers", "scale"),
+    *(*ROUTING, *WITH_INIT, *AT_SIZE),
+)
 # For the jobs whose length depends on the size or the rounds. Each of their steps has its own timeout.
 DAY = 24 * 3600
 
@@ -63,6 +67,8 @@ def stages(
     `false-failovers` share one, because each is meant to suffer from the load of the others.
     """
     planned: list[list[Job]] = []
+    if "headline" in scenarios:
+        planned += [[job] for job in headline.jobs(systems, has_baseline=has_baseline)]
     planned += [[job] for system in systems for job in drivers.jobs(trials, system)]
     if "failover" in scenarios:
         planned += _failover(systems)

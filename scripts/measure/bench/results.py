@@ -7,7 +7,7 @@ import threading
 from dataclasses import asdict
 from pathlib import Path
 
-from . import chart, driver_report, report
+from . import chart, driver_report, headline_report, report
 from .model import Sample, Settings
 from .publish import publish
 
@@ -43,6 +43,8 @@ class Results:
             verdicts = [f"\n**Failed**: {text}\n" for text in self.violations()]
             verdicts += [f"\n**Missed**: {text}\n" for text in driver_report.missed_times(self._samples)]
             sections.insert(0, f"## {driver_report.SECTION}\n\n{driver_report.HEADER}{rows}{''.join(verdicts)}")
+        if rows := report.lines(headline_report.table(self._samples)):
+            sections.insert(0, f"## headline\n\n{headline_report.HEADER}{rows}")
         return "\n".join(sections) + failures
 
     def publish(self, docs: Path) -> None:

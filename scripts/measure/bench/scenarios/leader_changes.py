@@ -21,7 +21,15 @@ from ..init_pooler import LOCAL, InitPooler
 from ..model import BenchError, Sample, System
 from ..pgbench import Load
 from ..reconnecting_load import ReconnectingLoad
-from ..tables import CLIENTS, CONNECTIONS, DIRTY_PAGES, TABLES, UPDATE, UPDATES_PER_SECOND, pgbench_options
+from ..tables import (
+    CLIENTS,
+    CONNECTIONS,
+    DIRTY_PAGES,
+    TABLES,
+    UPDATE,
+    UPDATES_PER_SECOND,
+    pgbench_options,
+)
 from ..waiting import random_phase, wait_for
 
 RUNS = 3

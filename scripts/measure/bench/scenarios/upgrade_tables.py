@@ -12,7 +12,15 @@ from ..job import Environment
 from ..model import BenchError, Sample, System
 from ..network import Command
 from ..pgbench import Load
-from ..tables import BATCH, CLIENTS, CONNECTIONS, CREATE, TABLES, parameter_edits, pgbench_options
+from ..tables import (
+    BATCH,
+    CLIENTS,
+    CONNECTIONS,
+    CREATE,
+    TABLES,
+    parameter_edits,
+    pgbench_options,
+)
 from ..waiting import wait_for
 from .major_upgrade import NEW, OLD, await_version, request_upgrade
 
