@@ -7,6 +7,10 @@ use super::hosts::Hosts;
 use super::refused;
 use crate::cluster::wait;
 
+/// How the lines of progress begin. The machine's speed decides which of them appear.
+const PROGRESS: [&str; 4] =
+    ["  reading the repository", "  restoring the backup", "  replaying ", "  running pg_amcheck"];
+
 /// The hosts of the leader and the replica.
 fn roles(hosts: &Hosts) -> (usize, usize) {
     let leader = usize::from(hosts.wait_for_replicas(0, 1) == "db2");
@@ -84,8 +88,11 @@ fn a_copy_goes_when_it_is_incomplete_expired_or_in_the_way() {
         wait("the incomplete copy is removed", || (!copy.exists()).then_some(()));
         roles(&hosts);
 
-        // The lines of progress before it depend on the machine's speed.
-        let result = || hosts.succeeds(0, &restore).split_once("The copy is ready").unwrap().1.to_owned();
+        let result = || {
+            let output = hosts.succeeds(0, &restore);
+            let lines = output.lines().filter(|line| !PROGRESS.iter().any(|start| line.starts_with(start)));
+            lines.collect::<Vec<_>>().join("\n")
+        };
         let output = result();
         assert_eq!(result(), output, "a repetition finds the same copy");
         let doctor = hosts.run(0, "tamadactl doctor").unwrap_or_else(|output| output);
