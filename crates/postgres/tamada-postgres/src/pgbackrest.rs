@@ -299,12 +299,17 @@ pub(crate) fn options(config: &PgBackRestConfig) -> Vec<String> {
     file.chain([format!("--stanza={}", config.stanza)]).chain(repo).collect()
 }
 
-/// The command line of the pgBackRest command `verb`, to which more options may be added.
-pub(crate) fn command(config: &PgBackRestConfig, verb: &str) -> tokio::process::Command {
+fn program(config: &PgBackRestConfig) -> tokio::process::Command {
     let mut command = child::command(&config.program);
     if config.managed.is_some() {
         command.env_remove(foreign_variables::LOCK_PATH);
     }
+    command
+}
+
+/// The command line of the pgBackRest command `verb`, to which more options may be added.
+pub(crate) fn command(config: &PgBackRestConfig, verb: &str) -> tokio::process::Command {
+    let mut command = program(config);
     let uses_all_repositories = ["stanza-create", "stanza-upgrade", "check"].contains(&verb);
     command.args(options(&PgBackRestConfig { repo: config.repo.filter(|_| !uses_all_repositories), ..config.clone() }));
     if let Some(managed) = config.managed.as_ref().filter(|_| uses_all_repositories || verb == "backup") {
@@ -315,8 +320,15 @@ pub(crate) fn command(config: &PgBackRestConfig, verb: &str) -> tokio::process::
     command
 }
 
-/// The arguments of a restore. `placement` has the options that say where the files go.
-///
+/// The command line of a restore. `placement` has the options that say where the files go.
+pub(crate) fn restore(
+    config: &PgBackRestConfig,
+    plan: &RestorePlan,
+    placement: Vec<String>,
+) -> tokio::process::Command {
+    child::with_args(program(config), restore_arguments(config, plan, placement))
+}
+
 /// `--type=standby` makes sure that the restored files cannot become a primary by themselves. The replay gets the
 /// timeline from the agent; for any other than the backup's, newer versions of pgBackRest demand a history file.
 pub(crate) fn restore_arguments(config: &PgBackRestConfig, plan: &RestorePlan, placement: Vec<String>) -> Vec<String> {

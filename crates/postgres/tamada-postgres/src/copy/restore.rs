@@ -7,7 +7,6 @@ use std::{fs, io};
 
 use tamada_model::{Lsn, RestorePlan, SegmentSize, Wait};
 use tamada_pg_client::Client;
-use tamada_process::child;
 use tokio::process::Command;
 use tokio::sync::watch;
 
@@ -88,7 +87,7 @@ impl RestoredCopy {
         let oids = manifest.tablespaces.iter().map(|(oid, _)| oid);
         options.extend(oids.map(|oid| format!("--tablespace-map={oid}={directory}/tablespace-{oid}")));
         options.extend(manifest.tablespaces.is_empty().then(|| "--reset-tablespace-map".to_owned()));
-        Ok(child::with_args(child::command(&tool.program), pgbackrest::restore_arguments(&tool, plan, options)))
+        Ok(pgbackrest::restore(&tool, plan, options))
     }
 
     async fn run_restore(&self, command: Command, progress: &watch::Sender<CopyProgress>) -> Result<(), PgError> {

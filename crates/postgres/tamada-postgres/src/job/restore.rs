@@ -355,7 +355,7 @@ fn restore_command(tool: &PgBackRestConfig, plan: &RestorePlan, data_dir: &Path,
     for (option, map) in [("link-map", &placement.link_map), ("tablespace-map", &placement.tablespace_map)] {
         options.extend(map.iter().map(|(name, path)| format!("--{option}={name}={}", path.display())));
     }
-    child::with_args(child::command(&tool.program), pgbackrest::restore_arguments(tool, plan, options))
+    pgbackrest::restore(tool, plan, options)
 }
 
 pub(crate) fn target_parameter(target: &RecoveryTarget) -> (&'static str, String) {
