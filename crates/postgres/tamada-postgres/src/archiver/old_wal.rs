@@ -225,7 +225,7 @@ impl Archiver {
         let (data_dir, markers) = (self.files.data_dir(), self.markers.clone());
         let summarizes = self.configurator.setting_after_restart("summarize_wal").await.as_deref() == Some("on");
         require_own_checkpoint(&data_dir, &markers)?;
-        let control = control::run_pg_controldata(&self.tools, &data_dir, TIMEOUT).await?.control;
+        let control = control::run_pg_controldata(&self.tools, &data_dir).await?.control;
         let redo = control::value(&control, "Latest checkpoint's REDO location").and_then(Lsn::parse);
         let (Some(redo), Some(segment_size)) = (redo, control::segment_size(&control)) else {
             return Err(PgError::Misconfigured("pg_controldata does not show the last checkpoint".to_owned()));

@@ -54,7 +54,7 @@ const LIMITS: [(&str, &str, u32); 2] = [
 impl RestoredCopy {
     pub(super) async fn write_settings(&self, plan: &RestorePlan, end: ReplayEnd) -> Result<(), PgError> {
         let (config, data_dir) = (self.own.config(), self.own.data_dir());
-        let control = control::run_pg_controldata(self.own.tools(), &data_dir, config.retry_timeout).await?.control;
+        let control = control::run_pg_controldata(self.own.tools(), &data_dir).await?.control;
         let mut text = FIXED.to_owned();
         let mut set = |name: &str, value: &str| setting(&mut text, name, value);
         set("port", &config.port.to_string());

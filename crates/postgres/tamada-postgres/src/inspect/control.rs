@@ -12,7 +12,7 @@ use crate::PgError;
 use crate::tools::{Tool, Tools};
 
 /// pg_controldata reads one small file. If it takes longer, the disk hangs.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct ControlData {
@@ -20,7 +20,12 @@ pub struct ControlData {
     pub control: Control,
 }
 
-pub(crate) async fn run_pg_controldata(
+pub(crate) async fn run_pg_controldata(tools: &Tools, data_dir: &Path) -> Result<ControlData, PgError> {
+    run_pg_controldata_within(tools, data_dir, TIMEOUT).await
+}
+
+/// For a caller that may have less time.
+pub(crate) async fn run_pg_controldata_within(
     tools: &Tools,
     data_dir: &Path,
     timeout: Duration,

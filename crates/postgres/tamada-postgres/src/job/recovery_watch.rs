@@ -44,7 +44,7 @@ impl Postgres {
         if log.end != Some(RecoveryEnd::EndOfWal) {
             return Some(text);
         }
-        let data = control::run_pg_controldata(self.tools(), &self.data_dir(), control::TIMEOUT).await.ok();
+        let data = control::run_pg_controldata(self.tools(), &self.data_dir()).await.ok();
         let size = data.and_then(|data| SegmentSize::new(control::segment_size(&data.control)?));
         if let Some(missing) = size.and_then(|size| log.missing_segment(size)) {
             text += &format!("; the next segment, {missing}, was not found");

@@ -60,7 +60,7 @@ impl Postgres {
 
     /// Whether the position lies in the history of the local data; `None` if its timeline cannot be read.
     async fn descends_from(&self, position: WalPoint) -> Option<bool> {
-        let data = control::run_pg_controldata(self.tools(), &self.data_dir(), control::TIMEOUT).await.ok()?;
+        let data = control::run_pg_controldata(self.tools(), &self.data_dir()).await.ok()?;
         let local = data.control.timeline()?;
         let file = self.files(move |config| Ok(history::lineage(&config.data_dir, local))).await.ok()?;
         Some(file.unwrap_or_else(|| Lineage::new([], local)).passes_through(position))

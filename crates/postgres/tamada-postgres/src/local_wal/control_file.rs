@@ -22,7 +22,7 @@ impl WalReader {
         if input.is_some() && self.data.with(|data| data.control.is_some() && data.control_input == input) {
             return;
         }
-        match control::run_pg_controldata(&self.tools, &self.files.data_dir(), deadline.left()).await {
+        match control::run_pg_controldata_within(&self.tools, &self.files.data_dir(), deadline.left()).await {
             Ok(output) => {
                 let is_unchanged = input.is_some() && input == self.control_input(deadline).await;
                 self.data.with(|data| {

@@ -125,7 +125,7 @@ impl<'s> Step<'s> {
     }
 
     async fn end_building(&self, mut marker: Marker, expected: Option<SystemId>) -> Result<(), PgError> {
-        let new = control::run_pg_controldata(&self.tools.of(marker.to), &marker.new_dir(), control::TIMEOUT).await?;
+        let new = control::run_pg_controldata(&self.tools.of(marker.to), &marker.new_dir()).await?;
         if new.system_id.is_none() || expected.is_some_and(|id| new.system_id != Some(id)) {
             return Err(refused("the new data directory does not have the system ID of this upgrade"));
         }
