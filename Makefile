@@ -55,7 +55,7 @@ endif
 test-all: test-with-slow package-test
 
 test-with-slow: rust-if-missing
-	@echo 'On two cores of 2.0 GHz, the tests take over two hours, and the first run 15 more.'
+	@echo 'On two cores of 2.0 GHz, the tests take over two hours, and the first run 15 minutes more.'
 	@scripts/need.sh $(TEST_NEEDS) browser packaging containers
 	@scripts/test.sh --all
 
