@@ -88,7 +88,7 @@ impl Client {
         }
     }
 
-    /// A client whose requests share their connections until it is dropped. They must change nothing, because one may
+    /// A client whose requests share their connections until it is dropped. They must be idempotent, because one may
     /// be sent twice.
     pub fn session(&self) -> Self {
         Self { session: Some(Arc::default()), ..self.clone() }

@@ -19,12 +19,16 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use crate::error::{Capability, VipError};
+use crate::segment::{FIN, RST, SYN};
 pub use ledger::{Ledger, MAX_CONNECTIONS};
 
 /// From a client's SYN to the end of the handshake, on a local network.
 const HANDSHAKE: Duration = Duration::from_millis(5);
 /// Bounds the cost of clients that connect all the time: the kernel walks its whole table for each listing.
 const MIN_INTERVAL: Duration = Duration::from_millis(100);
+/// The same for the reports of new connections, each of which compares the list with that of every other host.
+const OPENINGS_INTERVAL: Duration = Duration::from_millis(2);
+const CONNECTIONS_PER_INTERVAL: usize = 250;
 /// The pauses before further listings, which find the handshakes that took longer. After them, nothing runs.
 const FOLLOW_UPS: [Duration; 3] = [Duration::ZERO, Duration::from_millis(500), Duration::from_secs(3)];
 /// The segments for this many connections fit into the queue of a neighbour whose MAC address is not yet known.
@@ -104,10 +108,11 @@ impl Connections {
     /// A listing blocks the thread for some milliseconds.
     pub async fn own(&self) -> VipError {
         let run = async {
-            // The socket comes first, so that no connection falls between it and the first listing.
-            let activity = raw::Activity::watch(self.ip)?;
+            // The sockets come first, so that no connection falls between them and the first listing.
+            let activity = raw::Segments::watch(self.ip, SYN | FIN | RST)?;
+            let openings = raw::Segments::watch(self.ip, SYN)?;
             self.list_own()?;
-            tokio::try_join!(self.keep_listing(&activity), self.keep_prompting())
+            tokio::try_join!(self.keep_adding(&openings), self.keep_listing(&activity), self.keep_prompting())
         };
         let Err(error) = run.await;
         VipError::from_io(&error, Capability::NetRaw)
@@ -123,14 +128,26 @@ impl Connections {
         Ok(())
     }
 
-    async fn keep_listing(&self, activity: &raw::Activity) -> io::Result<Infallible> {
+    /// A client can wait for the server as soon as its handshake ends, so the other hosts are told of its first segment.
+    /// The second listing after it removes a connection that has not come about.
+    async fn keep_adding(&self, openings: &raw::Segments) -> io::Result<Infallible> {
+        loop {
+            openings.seen().await?;
+            let opened = openings.take().into_iter().filter(|connection| connection.is_possible(self.ip));
+            self.ledger.send_if_modified(|ledger| ledger.add_own(opened));
+            let count = self.ledger.borrow().count();
+            sleep(MIN_INTERVAL.min(OPENINGS_INTERVAL * (1 + count / CONNECTIONS_PER_INTERVAL) as u32)).await;
+        }
+    }
+
+    async fn keep_listing(&self, activity: &raw::Segments) -> io::Result<Infallible> {
         let mut follow_ups = FOLLOW_UPS.iter();
         loop {
             let pause = follow_ups.next().copied().unwrap_or(Duration::MAX);
             if let Ok(seen) = timeout(pause, activity.seen()).await {
                 seen?;
                 sleep(HANDSHAKE).await;
-                activity.clear();
+                activity.take();
                 follow_ups = FOLLOW_UPS.iter();
             }
             self.list_own()?;

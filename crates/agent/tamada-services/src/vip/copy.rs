@@ -60,7 +60,8 @@ pub async fn to_all(runner: &Runner, tracked: &Tracked, client: &Client, mut pee
         let mut tasks = Vec::new();
         tracked.forget_members();
         for peer in peers.borrow_and_update().clone() {
-            let link = Link { tracked: tracked.clone(), client: client.clone(), peer, theirs: BTreeSet::new() };
+            // A new connection of a client is at risk until the member knows it, so the requests share a connection.
+            let link = Link { tracked: tracked.clone(), client: client.session(), peer, theirs: BTreeSet::new() };
             tasks.push(AbortOnDrop(runner.spawn(NAME, link, |link| Box::pin(link.run()))));
         }
         if peers.changed().await.is_err() {

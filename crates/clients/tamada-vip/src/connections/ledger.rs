@@ -34,6 +34,8 @@ impl Entry {
 pub struct Ledger {
     entries: BTreeMap<Connection, Entry>,
     has_listed: bool,
+    /// Those that were opened since the last listing. The next one may still lack them.
+    opening: BTreeSet<Connection>,
     /// This host's connections just before it removed the address.
     left_open: Vec<Connection>,
     unlisted: usize,
@@ -76,11 +78,27 @@ impl Ledger {
         kept != before || kept != self.count()
     }
 
+    /// Adds to this host's connections, and returns whether one was new.
+    pub(super) fn add_own(&mut self, opened: impl Iterator<Item = Connection>) -> bool {
+        let before = self.count();
+        for connection in opened.take(MAX_CONNECTIONS.saturating_sub(before)) {
+            if *self.entries.entry(connection).or_insert(Entry::Own) == Entry::Own {
+                self.opening.insert(connection);
+            }
+        }
+        self.count() != before
+    }
+
     /// Replaces this host's connections, and returns whether they differ. A client that uses a listed port for a
     /// connection to this host has closed the earlier one, and is not prompted.
     pub(super) fn set_own(&mut self, open: &BTreeSet<Connection>) -> bool {
+        let opening = std::mem::take(&mut self.opening);
         let foreign = self.entries.iter().filter(|(key, entry)| **entry != Entry::Own && !open.contains(key));
-        let own = open.iter().take(MAX_CONNECTIONS).map(|connection| (*connection, Entry::Own));
+        let own = open
+            .iter()
+            .chain(opening.difference(open))
+            .take(MAX_CONNECTIONS)
+            .map(|connection| (*connection, Entry::Own));
         let entries = own.chain(foreign.map(|(key, entry)| (*key, *entry))).take(MAX_ENTRIES).collect();
         self.has_listed = true;
         self.unlisted = open.len().saturating_sub(MAX_CONNECTIONS);
@@ -100,6 +118,7 @@ impl Ledger {
         let left_open = std::mem::take(&mut self.left_open);
         self.record(&left_open, &[]);
         self.entries.values_mut().for_each(|entry| *entry = Entry::foreign());
+        self.opening.clear();
         self.unlisted = 0;
     }
 
@@ -158,6 +177,14 @@ mod tests {
         assert_eq!(ledger.take_due(Mono::default()), from([1]));
         ledger.release();
         assert_eq!(ledger.take_due(Mono::default()), from([1, 2, 3]));
+    }
+
+    #[test]
+    fn a_handshake_outlasts_one_listing() {
+        let (mut ledger, open) = (Ledger::default(), BTreeSet::new());
+        assert!(ledger.add_own(from([1]).into_iter()));
+        assert!(!ledger.set_own(&open) && ledger.count() == 1);
+        assert!(ledger.set_own(&open) && ledger.count() == 0);
     }
 
     #[test]

@@ -1,51 +1,63 @@
-//! Raw TCP sockets on a virtual IP: one notices that clients come and go, and others prompt clients to send a segment.
+//! Raw TCP sockets on a virtual IP: some notice that clients come and go, and others prompt clients to send a segment.
 
-use std::io::{self, Read as _};
+use std::io;
 use std::net::{IpAddr, SocketAddr};
 
 use libc::{BPF_ABS, BPF_B, BPF_IND, BPF_JMP, BPF_JSET, BPF_K, BPF_LD, BPF_LDX, BPF_MSH, BPF_RET};
 use socket2::{Domain, Protocol, SockFilter, Socket, Type};
-use tokio::io::Interest;
-use tokio::io::unix::AsyncFd;
+use tokio::net::UdpSocket;
 
 use super::Connection;
-use crate::segment::{ACK, FIN, FLAGS, RST, SYN, segment};
+use crate::segment::{ACK, FLAGS, SYN, segment};
 
-/// More than the smallest receive buffer holds. A flood of segments cannot keep the reader busy.
-const MAX_QUEUED: usize = 32;
+/// The kernel drops the segments that do not fit. A listing finds their connections.
+const RECEIVE_BUFFER: usize = 16 * 1024;
+/// More than that buffer holds. A flood of segments cannot keep the reader busy.
+const MAX_QUEUED: usize = 128;
+/// The longest IPv4 header, and the ports.
+const HEAD: usize = 64;
 
 fn open(ip: IpAddr) -> io::Result<Socket> {
     let local = SocketAddr::new(ip, 0);
     let socket = Socket::new(Domain::for_address(local), Type::RAW.nonblocking(), Some(Protocol::TCP))?;
-    // Only the arrival of a segment matters, so the kernel may drop most of them.
-    socket.set_recv_buffer_size(0)?;
+    socket.set_recv_buffer_size(RECEIVE_BUFFER)?;
     socket.bind(&local.into())?;
     Ok(socket)
 }
 
-/// Notices the segments that open or close a connection. The kernel filters out all others.
-pub struct Activity(AsyncFd<Socket>);
+/// Receives the segments that have one of some flags. The kernel filters out all others.
+pub struct Segments(UdpSocket);
 
-impl Activity {
-    pub fn watch(ip: IpAddr) -> io::Result<Self> {
+impl Segments {
+    pub fn watch(ip: IpAddr, flags: u8) -> io::Result<Self> {
         let socket = open(ip)?;
-        socket.attach_filter(&filter(ip))?;
-        // SAFETY: a `Socket` keeps its descriptor for as long as it lives.
-        Ok(Self(unsafe { AsyncFd::register(socket) }?))
+        socket.attach_filter(&filter(ip, flags))?;
+        // A raw socket is read like any other with datagrams.
+        UdpSocket::from_std(socket.into()).map(Self)
     }
 
-    /// Waits for such a segment.
+    /// Waits until one has arrived.
     pub async fn seen(&self) -> io::Result<()> {
-        self.0.async_io(Interest::READABLE, |mut socket| socket.read(&mut [0])).await.map(drop)
+        self.0.peek_sender().await.map(drop)
     }
 
-    /// Discards the segments that have arrived.
-    pub fn clear(&self) {
-        let _ = (0..MAX_QUEUED).try_for_each(|_| self.0.get_ref().read(&mut [0]).map(drop));
+    /// Removes those that have arrived, and returns their connections.
+    pub fn take(&self) -> Vec<Connection> {
+        let mut head = [0; HEAD];
+        let next =
+            |_| self.0.try_recv_from(&mut head).ok().map(|(length, from)| connection(&head[..length], from.ip()));
+        (0..MAX_QUEUED).map_while(next).flatten().collect()
     }
 }
 
-fn filter(ip: IpAddr) -> Vec<SockFilter> {
+fn connection(packet: &[u8], from: IpAddr) -> Option<Connection> {
+    let ip_header = if from.is_ipv4() { usize::from(packet.first()? & 0x0f) * 4 } else { 0 };
+    let &[source, destination, ..] = packet.get(ip_header..)?.as_chunks().0 else { return None };
+    let client = SocketAddr::new(from, u16::from_be_bytes(source));
+    Some(Connection { client, port: u16::from_be_bytes(destination) })
+}
+
+fn filter(ip: IpAddr, flags: u8) -> Vec<SockFilter> {
     let instruction = |code: u32, skip_if_false, operand| SockFilter::new(code as u16, 0, skip_if_false, operand);
     // Only an IPv4 socket receives the IP header too.
     let mut program = match ip {
@@ -55,7 +67,7 @@ fn filter(ip: IpAddr) -> Vec<SockFilter> {
         IpAddr::V6(_) => vec![instruction(BPF_LD | BPF_B | BPF_ABS, 0, FLAGS as u32)],
     };
     program.extend([
-        instruction(BPF_JMP | BPF_JSET | BPF_K, 1, u32::from(SYN | FIN | RST)),
+        instruction(BPF_JMP | BPF_JSET | BPF_K, 1, u32::from(flags)),
         instruction(BPF_RET | BPF_K, 0, u32::MAX),
         instruction(BPF_RET | BPF_K, 0, 0),
     ]);

@@ -16,7 +16,7 @@ const HEADER: usize = size_of::<libc::nlmsghdr>();
 const BEFORE_STATES: usize = 52;
 const REQUEST: usize = 60;
 /// The states in which a client may wait: `ESTABLISHED`, `FIN_WAIT1` and `CLOSE_WAIT`. An unfinished handshake is left
-/// out, because its source address may be forged.
+/// out, so that a forged source address does not stay in the list.
 const STATES: u32 = 1 << 1 | 1 << 4 | 1 << 8;
 /// The most that the kernel puts into one datagram.
 const DATAGRAM: usize = 32 * 1024;

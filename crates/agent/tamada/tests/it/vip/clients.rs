@@ -214,6 +214,30 @@ fn in_a_cloud_the_resets_wait_until_the_provider_has_moved_the_address() {
     });
 }
 
+#[test]
+fn a_connection_is_known_from_its_first_segment_until_a_listing_lacks_it() {
+    with_machines(|| {
+        let testbed = Testbed::separate_machines(2);
+        let [owner, client] = [0, 1].map(|host| testbed.machine(host));
+        client.ip("address add fd00::2/64 dev net nodad");
+        for (ip, options) in [(V4, "24 dev net"), (V6, "64 dev net nodad")] {
+            owner.ip(format!("address add {ip}/{options}"));
+            let connections = Connections::new(ip.parse().unwrap());
+            let (mut changes, ledger) = (connections.ledger(), connections.ledger());
+            let (sender, first) = std::sync::mpsc::channel();
+            owner.start(async move { drop(sender.send(changes.wait_for(|it| it.count() > 0).await.unwrap().all())) });
+            owner.start(async move { panic!("{}", connections.own().await) });
+            // The port is closed, so no listing ever has the connection.
+            let known = wait("the connection is known", || {
+                client.run_blocking(move || TcpStream::connect((ip, 6432))).unwrap_err();
+                first.try_recv().ok()
+            });
+            assert!(known.iter().all(|it| it.port == 6432 && it.client.port() >= 32768), "{known:?}");
+            wait("it is forgotten", || (ledger.borrow().count() == 0).then_some(()));
+        }
+    });
+}
+
 /// What `ufw` and `firewalld` do on a client's host.
 const FIREWALL: &str = "add table inet t; add chain inet t input { type filter hook input priority 0; }; \
                         add rule inet t input ct state invalid drop";
