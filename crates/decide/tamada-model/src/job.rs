@@ -88,7 +88,9 @@ pub enum Job {
     /// Stop, copy the leader's logical slots, start.
     CopySlots { from: UpstreamMember, slots: Vec<LogicalSlot> },
     /// Run `pre_promote`, promote, and wait for the end of recovery.
-    Promote { wait: Duration },
+    ///
+    /// `is_handed_over`: the former leader has shut down, and this server has its last record, so no server has WAL beyond the fork.
+    Promote { wait: Duration, is_handed_over: bool },
     /// Run crash recovery in single-user mode, which leaves a crashed primary cleanly shut down.
     CrashRecovery,
     /// Run `pg_rewind`, unless the source has left `timeline`, on which it was during the divergence check.

@@ -252,6 +252,10 @@ fn a_switchover_between_two_databases_commits_nothing_alone() {
     let log = cluster.log(new);
     assert!(!is_in_time || !log.contains("Assigning synchronous_standby_names to None"), "{log}");
     wait("the former primary is synchronous", || cluster.listed("/quorum").eq([old]).then_some(()));
+    let segments = "select pg_walfile_name(pg_current_wal_lsn()) = pg_walfile_name(pg_last_wal_replay_lsn())";
+    let is_at_page_end = "select (pg_last_wal_replay_lsn() - '0/0') % 1024 = 0";
+    let holds = |query| cluster.sql(new, query).unwrap() == "t";
+    assert!(holds(segments) || holds(is_at_page_end), "the commit has waited for an empty segment");
 }
 
 #[test]

@@ -179,7 +179,9 @@ fn actions(verdict: &Verdict, view: &View<'_>) -> Vec<Action> {
             // The decision required a valid lease; assert it again where the promotion starts.
             assert!(view.now.mono < lease.ends_at(), "promoting without a running lease");
             let wait = view.settings.loop_wait.max(Duration::from_secs(1));
-            vec![Action::Start(Job::Promote { wait })]
+            let is_handed_over =
+                view.state.race.won && view.state.leader.handover.as_ref().is_some_and(|it| it.is_complete);
+            vec![Action::Start(Job::Promote { wait, is_handed_over })]
         }
         Verdict::Demote(mode) => vec![Action::Start(Job::Stop(stop(*mode, view)))],
         Verdict::Fence => vec![Action::Fence],

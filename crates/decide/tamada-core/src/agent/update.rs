@@ -373,8 +373,8 @@ impl Agent {
         self.state.race.was_named = candidate == Some(&self.setup.me.name);
         self.state.race.lost = *outcome == WriteOutcome::Conflict;
         self.state.leader.tenure = Tenure::Elected;
-        self.state.leader.handed_over_by =
-            self.observed.as_deref().and_then(|seen| synchronous::first_standby::handed_over_by(&self.view(seen, now)));
+        self.state.leader.handover =
+            self.observed.as_deref().and_then(|seen| synchronous::first_standby::handover(&self.view(seen, now)));
         match outcome {
             WriteOutcome::Done => {
                 // A release that is still in flight can only affect the earlier lock.

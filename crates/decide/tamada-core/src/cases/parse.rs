@@ -648,7 +648,7 @@ fn named_job(tokens: &mut Tokens<'_>) -> Job {
         Job::Stop(Stop { mode, checkpoint, timeout: None, report_shutdown, purpose: "switchover: demote".into() })
     };
     let jobs = [
-        ("promote", Job::Promote { wait: Duration::from_secs(10) }),
+        ("promote", Job::Promote { wait: Duration::from_secs(10), is_handed_over: false }),
         ("restart", Job::Restart { timeout: None }),
         ("start primary", Job::StartPrimary { timeout: Duration::from_secs(300), sync_names: None }),
         ("start standby", Job::StartStandby { upstream: then_follow.clone(), role: Role::Replica, timeout: None }),

@@ -304,7 +304,10 @@ pub fn job(job: &Job) -> String {
             let names: Vec<&str> = slots.iter().map(|slot| slot.name.as_str()).collect();
             format!("restart with the logical slots [{}] of {}", names.join(", "), from.name)
         }
-        Job::Promote { wait } => format!("promote, waiting {wait:?} for it to be writable"),
+        Job::Promote { wait, is_handed_over: false } => format!("promote, waiting {wait:?} for it to be writable"),
+        Job::Promote { wait, is_handed_over: true } => {
+            format!("promote after a handover, waiting {wait:?} for it to be writable")
+        }
         Job::CrashRecovery => "crash recovery in single-user mode".into(),
         Job::Rewind { from, source_has_checkpointed: true, .. } => format!("pg_rewind from {}", upstream(from)),
         Job::Rewind { from, source_has_checkpointed: false, .. } => {

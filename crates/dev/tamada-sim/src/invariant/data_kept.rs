@@ -92,7 +92,7 @@ mod tests {
         let mut invariant = DataKept::default();
         invariant.allow_data_removal(A);
         assert_eq!(invariant.on_pg_event(&event, &world), Ok(()));
-        invariant.on_job_start(A, &Job::Promote { wait: Duration::from_secs(1) });
+        invariant.on_job_start(A, &Job::Promote { wait: Duration::from_secs(1), is_handed_over: false });
         assert!(invariant.on_pg_event(&event, &world).is_err());
     }
 }

@@ -126,7 +126,7 @@ mod tests {
     #[test]
     fn promoting_after_the_ttl_is_a_violation() {
         let (mut world, ttl) = (healthy(), Duration::from_secs(5));
-        let (promote, restart) = (Job::Promote { wait: ttl }, Job::Restart { timeout: None });
+        let (promote, restart) = (Job::Promote { wait: ttl, is_handed_over: false }, Job::Restart { timeout: None });
         assert_eq!(LeaseKept::default().on_job_start(A, &promote, &world), Ok(()));
         world.members[A.0].renewed = Some((world.now - ttl * 2, ttl));
         assert!(LeaseKept::default().on_job_start(A, &promote, &world).is_err());

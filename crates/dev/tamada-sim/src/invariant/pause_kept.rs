@@ -29,7 +29,7 @@ mod tests {
     use super::super::fixtures::{B, C, healthy};
     use super::*;
 
-    const PROMOTE: Job = Job::Promote { wait: Duration::from_secs(1) };
+    const PROMOTE: Job = Job::Promote { wait: Duration::from_secs(1), is_handed_over: false };
 
     fn paused() -> World {
         let mut world = healthy();

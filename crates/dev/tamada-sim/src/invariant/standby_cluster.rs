@@ -34,7 +34,7 @@ mod tests {
     #[test]
     fn standby_cluster_member_must_not_promote() {
         let mut world = healthy();
-        let jobs = [Job::Promote { wait: Duration::from_secs(1) }, Job::Bootstrap];
+        let jobs = [Job::Promote { wait: Duration::from_secs(1), is_handed_over: false }, Job::Bootstrap];
         assert!(jobs.iter().all(|job| StandbyCluster.on_job_start(B, job, &world).is_ok()));
         world.members[B.0].setup.settings.standby_cluster = Some(RemoteMember::default());
         assert!(jobs.iter().all(|job| StandbyCluster.on_job_start(B, job, &world).is_err()));

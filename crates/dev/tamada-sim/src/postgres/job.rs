@@ -228,7 +228,7 @@ impl PgModel {
             Job::CopySlots { from, slots } => {
                 vec![Task::CopySlots { from: Host::named(&from.host), slots: slots.clone() }]
             }
-            Job::Promote { wait } => vec![Task::Promote { wait: *wait }],
+            Job::Promote { wait, .. } => vec![Task::Promote { wait: *wait }],
             Job::CrashRecovery => vec![Task::SingleUserRecovery],
             Job::Rewind { from, timeline, source_has_checkpointed } => {
                 let from = self.host_of(from);

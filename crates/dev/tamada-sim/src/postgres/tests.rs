@@ -185,7 +185,10 @@ impl Fixture {
     }
 
     fn promote(&mut self, host: Host) {
-        assert_eq!(self.run_job(host, Job::Promote { wait: Duration::from_secs(10) }), JobEnd::Done);
+        assert_eq!(
+            self.run_job(host, Job::Promote { wait: Duration::from_secs(10), is_handed_over: false }),
+            JobEnd::Done
+        );
     }
 
     fn checkpoint(&mut self, host: Host) {

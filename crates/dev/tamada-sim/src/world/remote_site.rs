@@ -107,7 +107,7 @@ impl World {
                 Some(Job::StartStandby { upstream: Upstream::None, role: Role::Replica, timeout: None })
             }
             (true, Some(_)) if !runs => Some(Job::StartPrimary { timeout: MINUTE, sync_names: None }),
-            (true, Some(_)) if !is_primary => Some(Job::Promote { wait: MINUTE }),
+            (true, Some(_)) if !is_primary => Some(Job::Promote { wait: MINUTE, is_handed_over: false }),
             (true, Some(_)) => None,
             (false, Some(_)) if is_primary => Some(Job::Stop(demotion())),
             (true | false, _) => self.job_to_follow(site, leader?, runs),

@@ -89,7 +89,7 @@ impl Postgres {
             Job::ChangeUpstream { upstream, role } => self.follow(&upstream, role, None, handle).await,
             Job::Restart { timeout } => self.restart(timeout, handle).await,
             Job::CopySlots { from, slots } => self.copy_slots(&from, &slots, handle).await,
-            Job::Promote { wait } => self.promote(wait, handle).await,
+            Job::Promote { wait, is_handed_over } => self.promote(wait, is_handed_over, handle).await,
             Job::CrashRecovery => self.crash_recovery(handle).await,
             Job::Rewind { from, timeline, source_has_checkpointed } => {
                 self.rewind(&from, timeline, source_has_checkpointed, handle).await

@@ -15,7 +15,7 @@ use crate::tools::Tool;
 use crate::{PgError, Postgres, local_wal};
 
 impl Postgres {
-    pub(super) async fn promote(&self, wait: Duration, handle: &JobHandle) -> Outcome {
+    pub(super) async fn promote(&self, wait: Duration, is_handed_over: bool, handle: &JobHandle) -> Outcome {
         match self.role() {
             Role::Primary => return Ok(JobEnd::Done),
             Role::Promoted => return self.promote_again(wait, handle).await,
@@ -42,6 +42,7 @@ impl Postgres {
             tracing::warn!("{}", error.with_causes());
         }
         self.pg_ctl_promote().await?;
+        self.0.server.with(|server| server.was_handed_over = is_handed_over);
         self.set_role(Role::Promoted);
         self.0.callbacks.fire(Callback::OnRoleChange, Role::Promoted);
         Ok(self.await_primary(wait).await)

@@ -46,7 +46,11 @@ impl SyncStandbys {
     /// 900 that no standby has.
     ///
     /// Without synchronous replication, the padding would put replicas beyond `maximum_lag_on_failover` until they stream.
+    /// After a switchover no standby has diverged, and the first commit would wait until one has received the padding.
     async fn switch_promotion_segment(&self) -> Result<(), PgError> {
+        if self.server.with(|server| server.was_handed_over) {
+            return Ok(());
+        }
         // In synchronous mode, the first standby may be named only later.
         let is_synchronous_mode = manages_sync_names(&self.config.get());
         let sql = format!(

@@ -3,7 +3,7 @@
 use tamada_model::*;
 use tamada_postgres::ProbeOptions;
 
-use crate::node::{Node, TIMEOUT, fast_stop};
+use crate::node::{Node, PROMOTE, TIMEOUT, fast_stop};
 
 fn probe_options() -> ProbeOptions {
     ProbeOptions { leader_timeline: None, timeout: TIMEOUT }
@@ -64,7 +64,7 @@ async fn a_stopped_standby_is_a_replica() {
 async fn adopting_a_promoted_primary_changes_no_recovery_target() {
     let primary = Node::primary("a").await;
     let mut node = Node::standby_of(&primary, "b").await;
-    assert_eq!(node.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    assert_eq!(node.run(PROMOTE).await, JobEnd::Done);
     node.postgres = node.restarted_agent().await;
     node.set_parameters(serde_json::json!({"work_mem": "7MB"})).await;
     node.until("the server has reloaded", |_| node.log().contains("\"work_mem\" changed")).await;

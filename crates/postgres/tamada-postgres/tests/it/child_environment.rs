@@ -9,7 +9,7 @@ use tamada_backup::*;
 use tamada_model::*;
 use tamada_postgres::{Callback, CancelToken};
 
-use crate::node::{Node, TIMEOUT, document, fast_stop};
+use crate::node::{Node, PROMOTE, TIMEOUT, document, fast_stop};
 use crate::restore::use_repository;
 
 const VARIABLES: [(&str, &str); 8] = [
@@ -57,7 +57,7 @@ async fn scripts_and_postgres_inherit_no_secret_and_no_raised_limit() {
     })
     .await;
     node.postgres.callbacks().fire(Callback::OnReload, Role::Replica);
-    assert_eq!(node.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    assert_eq!(node.run(PROMOTE).await, JobEnd::Done);
     assert_eq!(node.run(Job::PostBootstrap).await, JobEnd::Done);
     node.sql(&format!("COPY (SELECT WHERE false) TO PROGRAM '{DUMP} > {}/postgres'", node.dir().display())).await;
     node.run(Job::Stop(fast_stop())).await;

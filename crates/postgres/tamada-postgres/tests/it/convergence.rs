@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 use tamada_model::*;
 
-use crate::node::{Node, TIMEOUT, document};
+use crate::node::{Node, PROMOTE, TIMEOUT, document};
 
 pub const OPEN: [&str; 2] = ["host all all 127.0.0.1/32 trust", "host replication all 127.0.0.1/32 trust"];
 const LOCKED_OUT: [&str; 1] = ["host app app 127.0.0.1/32 trust"];
@@ -162,7 +162,7 @@ async fn an_unchanged_configuration_causes_no_reload() {
 async fn a_verification_that_a_promotion_postpones_still_happens() {
     let primary = Node::primary("a").await;
     let standby = Node::standby_of(&primary, "b").await;
-    assert_eq!(standby.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    assert_eq!(standby.run(PROMOTE).await, JobEnd::Done);
     standby.sql("ALTER SYSTEM SET max_files_per_process = 777").await;
     standby.until("a restart is pending", |facts| facts.pending_restart.contains_key("max_files_per_process")).await;
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde_json::json;
 use tamada_model::*;
 
-use crate::node::{Node, TIMEOUT, clone_from, fast_stop};
+use crate::node::{Node, PROMOTE, TIMEOUT, clone_from, fast_stop};
 
 /// Runs the job until it ends, and returns what the probes saw it wait for.
 async fn run_watched(node: &Node, job: Job) -> (JobEnd, String) {
@@ -145,7 +145,7 @@ async fn a_former_primary_that_starts_without_an_upstream_keeps_its_wal_when_it_
     assert!(!a.dir().join("data.unarchived").exists());
     a.postgres = a.restarted_agent().await;
 
-    assert_eq!(b.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    assert_eq!(b.run(PROMOTE).await, JobEnd::Done);
     b.make_slot(&a).await;
     a.postgres.change_upstream_by_reload(&b.upstream(), Role::Replica).await.unwrap();
     assert_archives(&a, &segment).await;
@@ -190,7 +190,7 @@ async fn a_step_that_loses_no_wal_does_not_wait_for_a_hanging_archive() {
 /// Promotes a new standby of `a`, and returns it with the job in which `a` clones it.
 async fn successor_of(a: &Node) -> (Node, Job) {
     let b = Node::standby_of(a, "b").await;
-    assert_eq!(b.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    assert_eq!(b.run(PROMOTE).await, JobEnd::Done);
     b.make_slot(a).await;
     let source = CloneSource::Member { member: b.member(), is_leader: true };
     let job =
@@ -295,7 +295,7 @@ async fn only_the_promotion_of_a_standby_that_follows_an_archive_gets_the_long_l
         .await;
         assert_eq!(a.run(Job::ChangeUpstream { upstream, role: Role::Replica }).await, JobEnd::Done);
         std::fs::write(a.dir().join("hangs"), "").unwrap();
-        assert_eq!(a.run(Job::Promote { wait: Duration::ZERO }).await, JobEnd::StillStarting);
+        assert_eq!(a.run(Job::Promote { wait: Duration::ZERO, is_handed_over: false }).await, JobEnd::StillStarting);
         a.until("the limit applies", |facts| facts.waits.iter().any(|waiting| waiting.wait == wait)).await;
         std::fs::remove_file(a.dir().join("hangs")).unwrap();
     }
@@ -379,7 +379,8 @@ async fn a_promotion_ends_the_queries_in_its_way_and_overrides_a_pause_and_a_del
     b.receives_all_of(&a).await;
 
     // Waiting for the limit of both conflicts would take longer.
-    let (end, seen) = run_watched(&b, Job::Promote { wait: 2 * Wait::Conflict.fixed_limit() }).await;
+    let (end, seen) =
+        run_watched(&b, Job::Promote { wait: 2 * Wait::Conflict.fixed_limit(), is_handed_over: false }).await;
     assert_eq!(end, JobEnd::Done, "{seen}");
     assert!(locker.simple_query("SELECT 1").await.is_err() && reader.simple_query("SELECT 1").await.is_err());
     idle.simple_query("TABLE last").await.unwrap();
@@ -405,7 +406,7 @@ async fn a_promotion_ends_a_query_that_pins_a_buffer() {
         live.standby().and_then(|it| it.replay_conflict.as_ref()).is_some_and(|event| event.starts_with("Buffer"))
     })
     .await;
-    let (end, seen) = run_watched(&b, Job::Promote { wait: TIMEOUT }).await;
+    let (end, seen) = run_watched(&b, PROMOTE).await;
     assert_eq!(end, JobEnd::Done, "{seen}");
     assert!(reader.simple_query("SELECT 1").await.is_err());
 }
@@ -462,10 +463,10 @@ async fn a_hook_is_terminated_only_when_it_makes_no_progress() {
         ..b.config.clone()
     };
     b.postgres.configurator().reconfigure(with_hook(&hangs), false).await;
-    assert_eq!(b.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::PrePromoteRefused);
+    assert_eq!(b.run(PROMOTE).await, JobEnd::PrePromoteRefused);
     // The limit has doubled to 4 s, and this script runs for 6 s.
     b.postgres.configurator().reconfigure(with_hook(&works), false).await;
-    assert_eq!(b.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    assert_eq!(b.run(PROMOTE).await, JobEnd::Done);
     assert!(matches!(b.run(Job::Stop(fast_stop())).await, JobEnd::Stopped(Some(_))));
 }
 

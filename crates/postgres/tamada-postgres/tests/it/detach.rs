@@ -2,7 +2,7 @@
 
 use tamada_model::{Job, JobEnd, PostgresFacts, Role, Upstream};
 
-use crate::node::{Node, TIMEOUT};
+use crate::node::{Node, PROMOTE, TIMEOUT};
 
 async fn until_true(node: &Node, query: &str) {
     let is_true = async { while node.sql(query).await.as_deref() != Some("t") {} };
@@ -27,7 +27,7 @@ async fn a_standby_whose_replay_waits_is_detached_and_keeps_what_it_received() {
             assert_eq!(b.run(Job::Detach).await, JobEnd::Done);
             a.sql("INSERT INTO t VALUES (2)").await;
         }
-        assert_eq!(b.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+        assert_eq!(b.run(PROMOTE).await, JobEnd::Done);
         assert_eq!(b.sql("SELECT count(*) FROM t").await.as_deref(), Some("1"));
     }
 }
@@ -80,7 +80,7 @@ async fn a_receiver_that_waits_at_the_end_of_a_timeline_ends_with_its_upstream()
     })
     .await;
     std::fs::write(c.dir().join("hold"), "").unwrap();
-    assert_eq!(b.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    assert_eq!(b.run(PROMOTE).await, JobEnd::Done);
     c.until("it asks the archive", |_| c.dir().join("held").exists()).await;
     c.postgres.change_upstream_by_reload(&Upstream::None, Role::Replica).await.unwrap();
     until_true(&c, "SELECT current_setting('primary_conninfo') = ''").await;

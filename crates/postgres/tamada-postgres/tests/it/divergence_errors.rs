@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use tamada_model::*;
 
-use crate::node::{Node, TIMEOUT, document, fast_stop};
+use crate::node::{Node, PROMOTE, TIMEOUT, document, fast_stop};
 use crate::rewind::{compared, diverged, rewind_from};
 
 async fn divergence(node: &Node, leader: &Node) -> Divergence {
@@ -31,7 +31,7 @@ async fn a_crashed_primary_whose_successor_has_all_its_wal_is_at_the_fork() {
     b.replays_all_of(&a).await;
     a.signal(libc::SIGQUIT);
     a.until("it is gone", |facts| facts.process == Process::Absent).await;
-    assert_eq!(b.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    assert_eq!(b.run(PROMOTE).await, JobEnd::Done);
     assert_eq!(divergence(&a, &b).await, Divergence::ReadError(ReadError::CrashedAtFork));
 }
 
@@ -72,7 +72,7 @@ async fn missing_history_file_on_the_leader_is_reported() {
 async fn crashed_standby() -> (Node, Node) {
     let a = Node::primary("a").await;
     let (b, c) = (Node::standby_of(&a, "b").await, Node::standby_of(&a, "c").await);
-    assert_eq!(b.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    assert_eq!(b.run(PROMOTE).await, JobEnd::Done);
     b.sql("CREATE TABLE u AS SELECT 3 AS x").await;
     assert!(b.postgres.histories().checkpoint_after_promote().await.unwrap());
     b.make_slot(&c).await;
@@ -145,7 +145,7 @@ async fn crashed_beyond_the_fork() -> (Node, Node) {
         node.signal(libc::SIGQUIT);
         node.until("it is gone", |facts| facts.process == Process::Absent).await;
     }
-    assert_eq!(c.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    assert_eq!(c.run(PROMOTE).await, JobEnd::Done);
     (b, c)
 }
 
@@ -198,7 +198,7 @@ async fn delayed_standby_waits_only_if_it_has_wal_past_the_fork() {
     assert!(compared(&b, &c).await.ahead_of_leader);
     assert!(!compared(&b, &d).await.ahead_of_leader);
     for leader in [&c, &d] {
-        assert_eq!(leader.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+        assert_eq!(leader.run(PROMOTE).await, JobEnd::Done);
     }
     for job in [None, Some(Job::Restart { timeout: None }), Some(Job::Stop(fast_stop()))] {
         if let Some(job) = job {
@@ -229,7 +229,7 @@ async fn partial_record_at_the_fork_is_ignored() {
     }
     let alone = Job::StartStandby { upstream: Upstream::None, role: Role::Replica, timeout: None };
     assert_eq!(c.run(alone).await, JobEnd::Done);
-    assert_eq!(c.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    assert_eq!(c.run(PROMOTE).await, JobEnd::Done);
     let found = compared(&b, &c).await;
     assert!(found.local_lsn < found.leader_history.unwrap().switch_points()[0].lsn);
 }

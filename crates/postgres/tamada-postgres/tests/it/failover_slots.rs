@@ -7,7 +7,7 @@ use rustix::process::Signal;
 use tamada_model::*;
 use tamada_process::table;
 
-use crate::node::{Node, TIMEOUT, clone_from, signal, until_suspended};
+use crate::node::{Node, PROMOTE, TIMEOUT, clone_from, signal, until_suspended};
 
 /// The `bin` directory of PostgreSQL 17, if it is installed.
 fn release_17() -> Option<PathBuf> {
@@ -71,7 +71,7 @@ async fn promote_while_the_worker_ignores_it(standby: &Node) {
     // The agent restarts a server whose promotion takes 30 s.
     let resumed = tokio::time::timeout(Duration::from_secs(20), resume);
     let terminated = async { resumed.await.expect("the agent terminates the worker") };
-    let (end, ()) = tokio::join!(standby.run(Job::Promote { wait: TIMEOUT }), terminated);
+    let (end, ()) = tokio::join!(standby.run(PROMOTE), terminated);
     assert_eq!(end, JobEnd::Done);
 }
 

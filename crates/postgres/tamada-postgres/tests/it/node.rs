@@ -12,6 +12,7 @@ use tamada_testing::free_port;
 
 /// Far longer than anything here takes. A test that reaches it has failed.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
+pub const PROMOTE: Job = Job::Promote { wait: TIMEOUT, is_handed_over: false };
 
 pub struct Node {
     pub postgres: Postgres,

@@ -6,7 +6,7 @@ use serde_json::json;
 use tamada_model::*;
 use tamada_postgres::{Cancellation, JobHandle};
 
-use crate::node::{Node, TIMEOUT, document, fast_stop};
+use crate::node::{Node, PROMOTE, TIMEOUT, document, fast_stop};
 
 #[tokio::test]
 async fn a_standby_takes_over_on_a_new_timeline() {
@@ -16,7 +16,7 @@ async fn a_standby_takes_over_on_a_new_timeline() {
     standby.sql("ALTER SYSTEM SET wal_retrieve_retry_interval = '5min'").await;
     standby.sql("SELECT pg_reload_conf()").await;
     primary.run(Job::Stop(fast_stop())).await;
-    assert_eq!(standby.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    assert_eq!(standby.run(PROMOTE).await, JobEnd::Done);
     let facts = standby.probe().await;
     assert_eq!(facts.role, Role::Primary);
     let RecoveryStatus::Primary { timeline, .. } = facts.probe.live().unwrap().recovery else { panic!("{facts:#?}") };
@@ -24,7 +24,7 @@ async fn a_standby_takes_over_on_a_new_timeline() {
     assert!(standby.postgres.histories().checkpoint_after_promote().await.unwrap());
     let history = standby.postgres.histories().history_file(timeline).await.unwrap();
     assert_eq!((history.lines.len(), history.lines[0].0), (1, 1));
-    assert_eq!(standby.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    assert_eq!(standby.run(PROMOTE).await, JobEnd::Done);
 }
 
 #[tokio::test]
@@ -34,7 +34,7 @@ async fn cascading_standby_reports_its_new_timeline_without_a_leader() {
     let c = Node::standby_of(&b, "c").await;
     let timeline = |facts: &PostgresFacts| facts.probe.live().and_then(Live::standby).and_then(|own| own.timeline);
     assert_eq!(timeline(&c.probe().await), Some(Timeline::FIRST));
-    assert_eq!(b.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    assert_eq!(b.run(PROMOTE).await, JobEnd::Done);
     b.sql("CREATE TABLE t (x text)").await;
     c.until("it is on the new timeline", |facts| timeline(facts) == Some(Timeline::FIRST.next())).await;
 }
@@ -55,7 +55,7 @@ async fn diverged_standby_acknowledges_no_commits() {
     while b.sql("SHOW synchronous_standby_names").await.as_deref() != Some("a") {
         assert!(started.elapsed() < TIMEOUT);
     }
-    assert_eq!(b.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    assert_eq!(b.run(PROMOTE).await, JobEnd::Done);
     b.make_slot(&a).await;
     let client = b.connect().await;
     let commit = tokio::spawn(async move { client.batch_execute("INSERT INTO t VALUES (-1)").await });
@@ -98,8 +98,7 @@ async fn restarted_standby_reports_unreplayed_wal() {
 
 #[tokio::test]
 async fn walsender_of_a_diverged_standby_is_terminated() {
-    promote_with_a_diverged_standby(async |b| assert_eq!(b.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done))
-        .await;
+    promote_with_a_diverged_standby(async |b| assert_eq!(b.run(PROMOTE).await, JobEnd::Done)).await;
 }
 
 #[tokio::test]
@@ -145,7 +144,7 @@ async fn promotion_applies_the_primarys_parameters() {
     standby.postgres.configurator().reconfigure(config, false).await;
     let memory = async || standby.sql("SHOW work_mem").await;
     assert_eq!(memory().await.as_deref(), Some("1MB"));
-    assert_eq!(standby.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    assert_eq!(standby.run(PROMOTE).await, JobEnd::Done);
     let started = Instant::now();
     while memory().await.as_deref() != Some("3MB") {
         assert!(started.elapsed() < TIMEOUT, "{:?}", memory().await);
@@ -159,7 +158,7 @@ async fn pre_promote_can_refuse() {
     let mut config = standby.config.clone();
     config.pre_promote = Some("/bin/sh -c 'exit 3'".into());
     standby.postgres.configurator().reconfigure(config, false).await;
-    assert_eq!(standby.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::PrePromoteRefused);
+    assert_eq!(standby.run(PROMOTE).await, JobEnd::PrePromoteRefused);
     assert_eq!(standby.probe().await.role, Role::Replica);
 }
 
@@ -172,7 +171,7 @@ async fn a_promotion_is_cancelled_while_the_script_runs() {
     standby.postgres.configurator().reconfigure(config, false).await;
     let handle = JobHandle::new(State::Running);
     let (postgres, job_handle) = (standby.postgres.clone(), handle.clone());
-    let running = tokio::spawn(async move { postgres.run(Job::Promote { wait: TIMEOUT }, job_handle).await });
+    let running = tokio::spawn(async move { postgres.run(PROMOTE, job_handle).await });
     tokio::task::yield_now().await;
     assert_eq!(handle.cancel.cancel(), Cancellation::InTime);
     assert_eq!(tokio::time::timeout(TIMEOUT, running).await.unwrap().unwrap(), JobEnd::Cancelled);
@@ -204,7 +203,7 @@ async fn callbacks_run_on_every_change() {
     assert!(standby.probe().await.callback_called);
     assert_eq!(standby.run(Job::Restart { timeout: None }).await, JobEnd::Done);
     await_line("on_restart replica batman").await;
-    assert_eq!(standby.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    assert_eq!(standby.run(PROMOTE).await, JobEnd::Done);
     await_line("on_role_change primary batman").await;
     standby.run(Job::Stop(fast_stop())).await;
     await_line("on_stop primary batman").await;
@@ -257,7 +256,7 @@ async fn a_new_agent_recognizes_a_promotion_that_still_replays() {
 
     // It has, and waits for the archive.
     std::fs::write(&hold, "").unwrap();
-    assert_eq!(standby.run(Job::Promote { wait: Duration::ZERO }).await, JobEnd::StillStarting);
+    assert_eq!(standby.run(Job::Promote { wait: Duration::ZERO, is_handed_over: false }).await, JobEnd::StillStarting);
     standby.until("PostgreSQL has removed the request", |_| !request.exists()).await;
     standby.postgres = standby.restarted_agent().await;
     let facts = standby.probe().await;
@@ -279,7 +278,7 @@ async fn a_partly_received_segment_of_a_new_timeline_hides_no_commit() {
         a.run(Job::Stop(Stop { mode: StopMode::Immediate, ..fast_stop() })).await;
         b.run(Job::Stop(Stop { mode: StopMode::Immediate, ..fast_stop() })).await;
         assert_eq!(a.run(as_standby()).await, JobEnd::Done);
-        assert_eq!(a.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+        assert_eq!(a.run(PROMOTE).await, JobEnd::Done);
         a.sql("INSERT INTO t VALUES (0)").await;
         let segment = a.sql("SELECT pg_walfile_name(pg_current_wal_lsn())").await.unwrap();
         for name in ["00000002.history", &segment] {
@@ -291,9 +290,9 @@ async fn a_partly_received_segment_of_a_new_timeline_hides_no_commit() {
         }
         assert_eq!(b.run(as_standby()).await, JobEnd::Done);
         if is_partial {
-            assert_eq!(b.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::StillStarting);
+            assert_eq!(b.run(PROMOTE).await, JobEnd::StillStarting);
         }
-        assert_eq!(b.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+        assert_eq!(b.run(PROMOTE).await, JobEnd::Done);
         assert_eq!(b.sql("SELECT count(*) FROM t").await.as_deref(), Some(rows));
     }
 }
@@ -307,6 +306,22 @@ async fn a_server_that_was_promoted_by_hand_leaves_its_segment_once() {
 async fn a_server_with_the_users_own_synchronous_standbys_leaves_its_segment_once() {
     leaves_its_segment_once(|config| config.parameters.extend(document(json!({"synchronous_standby_names": "a"}))))
         .await;
+}
+
+#[tokio::test]
+async fn a_promotion_stays_in_its_segment_only_after_a_handover() {
+    for is_handed_over in [true, false] {
+        let a = Node::primary("a").await;
+        let b = Node::standby_with(&a, "b", |config, _| config.synchronous_mode = SynchronousMode::On).await;
+        b.until("b streams", Node::streams).await;
+        a.run(Job::Stop(fast_stop())).await;
+        assert_eq!(b.run(Job::Promote { wait: TIMEOUT, is_handed_over }).await, JobEnd::Done);
+        b.until("it is the primary", Node::is_primary).await;
+        b.sql("SET synchronous_commit TO local; CREATE TABLE t ()").await;
+        let is_same =
+            "SELECT (pg_walfile_name(pg_current_wal_lsn()) = pg_walfile_name(pg_last_wal_replay_lsn()))::text";
+        assert_eq!(b.sql(is_same).await, Some(is_handed_over.to_string()));
+    }
 }
 
 async fn leaves_its_segment_once(make_synchronous: impl FnOnce(&mut PostgresConfig)) {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde_json::json;
 use tamada_model::*;
 
-use crate::node::{Node, TIMEOUT};
+use crate::node::{Node, PROMOTE, TIMEOUT};
 
 /// In place of pgBackRest, a script logs each request, hangs if the file `hangs` exists, and copies from `archive`.
 pub fn with_repository(config: &mut PostgresConfig, dir: &Path) {
@@ -36,7 +36,7 @@ async fn a_failover_does_not_read_the_repository() {
     c.stop_streaming().await;
     b.receives_all_of(&a).await;
     a.signal(libc::SIGQUIT);
-    assert_eq!(b.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    assert_eq!(b.run(PROMOTE).await, JobEnd::Done);
     c.postgres.change_upstream_by_reload(&b.upstream(), Role::Replica).await.unwrap();
     c.replays_all_of(&b).await;
     assert_eq!([requests(&b), requests(&c)], ["", ""]);
@@ -67,7 +67,7 @@ async fn removed_wal_is_read_from_the_repository_until_the_standby_streams_or_is
     tokio::time::timeout(TIMEOUT, both_ask).await.expect("both ask the repository");
 
     let postmaster = c.pid();
-    assert_eq!(c.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    assert_eq!(c.run(PROMOTE).await, JobEnd::Done);
     assert_eq!(c.pid(), postmaster);
 
     b.replays_all_of(&a).await;
@@ -88,7 +88,7 @@ async fn a_former_primarys_last_segment_is_not_taken_for_its_successors() {
         standby.replays_all_of(&a).await;
         standby.stop_streaming().await;
     }
-    assert_eq!(b.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    assert_eq!(b.run(PROMOTE).await, JobEnd::Done);
     let end_segment = async |node: &Node, row: u8| {
         node.sql(&format!("INSERT INTO t VALUES ({row})")).await;
         let segment = node.sql("SELECT pg_walfile_name(pg_switch_wal())").await.unwrap();

@@ -12,7 +12,7 @@ use tamada_model::*;
 use tamada_pg_client::pooler::PoolerAccess;
 use tamada_postgres::{JobHandle, PgError, Postgres};
 
-use crate::node::{Node, TIMEOUT, credentials, document, fast_stop};
+use crate::node::{Node, PROMOTE, TIMEOUT, credentials, document, fast_stop};
 
 /// The name of the configuration file needs quoting for the shell and for `restore_command`.
 pub fn use_repository(config: &mut PostgresConfig, dir: &Path, repository: &Path) {
@@ -107,7 +107,7 @@ async fn a_cluster_goes_back_in_time_and_forth_again() {
     a.postgres = a.restarted_agent().await;
     assert_eq!(restore(&a.postgres, &to_first).await.unwrap(), JobEnd::Done);
     assert_eq!(a.pid(), paused, "a server that is paused at the target is kept");
-    assert_eq!(a.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    assert_eq!(a.run(PROMOTE).await, JobEnd::Done);
     a.until("it is a primary", Node::is_primary).await;
     assert!(!(a.read("postgresql.conf") + &a.read("postgresql.auto.conf")).contains("\nrecovery_target"));
     a.sql("INSERT INTO t VALUES (4)").await;
@@ -192,7 +192,7 @@ async fn a_recovery_to_data_with_other_roles_sets_the_agents_own() {
         }
     };
     // Each step has a new agent.
-    for step in [restore.clone(), restore, Job::Promote { wait: TIMEOUT }, job(PitrJob::Finish)] {
+    for step in [restore.clone(), restore, PROMOTE, job(PitrJob::Finish)] {
         a.postgres = a.restarted_agent().await;
         assert_eq!(a.run(step).await, JobEnd::Done);
         assert!(a.probe().await.probe.live().is_some());
@@ -239,7 +239,7 @@ async fn a_clone_without_a_leader_gets_the_agents_roles_when_it_is_promoted() {
         JobEnd::Done
     );
     node.until("the agent logs in to the standby", |facts| facts.probe.live().is_some()).await;
-    assert_eq!(node.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    assert_eq!(node.run(PROMOTE).await, JobEnd::Done);
     node.postgres.set_role(Role::Primary);
     node.until("the roles are set", |_| !node.postgres.has_restored_roles()).await;
     assert_eq!(as_superuser(&node, "SHOW is_superuser").await.unwrap(), "on");
@@ -274,7 +274,7 @@ async fn a_timeline_whose_history_file_is_not_archived_is_restored() {
     let next_timeline = async || {
         a.run(Job::Stop(fast_stop())).await;
         a.run(Job::StartStandby { upstream: Upstream::None, role: Role::Replica, timeout: None }).await;
-        assert_eq!(a.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+        assert_eq!(a.run(PROMOTE).await, JobEnd::Done);
     };
     let restore_point = async |name: &str, row: u32| {
         a.sql(&format!("INSERT INTO t VALUES ({row})")).await;

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use serde_json::json;
 use tamada_model::*;
 
-use crate::node::{Node, TIMEOUT, fast_stop};
+use crate::node::{Node, PROMOTE, fast_stop};
 use crate::restore::{pgbackrest, plan, restore, use_repository};
 use crate::storage::{names, primary_with_tablespace, use_method, write};
 
@@ -42,7 +42,7 @@ async fn target_and_later_rows(node: &Node, tables: &[&str]) -> RestorePlan {
 
 /// Later rows would be visible once their transaction IDs are used again.
 async fn assert_ten_rows(node: &Node, tables: &[&str]) {
-    assert_eq!(node.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    assert_eq!(node.run(PROMOTE).await, JobEnd::Done);
     node.sql("DO 'BEGIN FOR i IN 1..30 LOOP PERFORM txid_current(); COMMIT; END LOOP; END'").await;
     for table in tables {
         assert_eq!(node.sql(&format!("SELECT count(*) FROM {table}")).await.as_deref(), Some("10"), "{table}");

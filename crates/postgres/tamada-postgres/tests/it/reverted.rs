@@ -6,7 +6,7 @@ use std::process::Command;
 use serde_json::json;
 use tamada_model::*;
 
-use crate::node::{Node, TIMEOUT, fast_stop};
+use crate::node::{Node, PROMOTE, TIMEOUT, fast_stop};
 use crate::repository::with_repository;
 use crate::rewind::{compared, rewind_from};
 
@@ -28,7 +28,7 @@ async fn reverted() -> (Node, Node) {
     while !Command::new("cp").arg("-aT").args([&data, &snapshot]).status().unwrap().success() {}
     a.sql("INSERT INTO t SELECT generate_series(1, 1000)").await;
     assert!(matches!(a.run(Job::Stop(fast_stop())).await, JobEnd::Stopped(Some(_))));
-    assert_eq!(b.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    assert_eq!(b.run(PROMOTE).await, JobEnd::Done);
     assert_eq!(compared(&a, &b).await.common_timeline, CommonTimeline::Same);
     fs::remove_dir_all(&data).unwrap();
     fs::remove_file(snapshot.join("postmaster.pid")).unwrap();
@@ -104,7 +104,7 @@ async fn a_former_primary_whose_wal_the_repository_confirms_is_rewound_and_catch
     let b = Node::standby_of(&a, "b").await;
     a.sql("CREATE TABLE t AS SELECT 1 AS i; CHECKPOINT").await;
     b.replays_all_of(&a).await;
-    assert_eq!(b.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    assert_eq!(b.run(PROMOTE).await, JobEnd::Done);
     a.sql("INSERT INTO t VALUES (2)").await;
     a.run(Job::Stop(fast_stop())).await;
     leave_wal_to_the_repository(&a, &b).await;

@@ -5,7 +5,7 @@ use std::time::Instant;
 use tamada_model::*;
 use tamada_postgres::ProbeOptions;
 
-use crate::node::{Node, TIMEOUT, bin_dir, credentials, fast_stop};
+use crate::node::{Node, PROMOTE, TIMEOUT, bin_dir, credentials, fast_stop};
 
 /// The former primary a, which has a commit that the new primary b never received, and b.
 pub async fn diverged() -> (Node, Node) {
@@ -13,7 +13,7 @@ pub async fn diverged() -> (Node, Node) {
     let b = Node::standby_of(&a, "b").await;
     a.sql("CREATE TABLE t AS SELECT 1 AS x").await;
     b.replays_all_of(&a).await;
-    assert_eq!(b.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    assert_eq!(b.run(PROMOTE).await, JobEnd::Done);
     a.sql("INSERT INTO t VALUES (2)").await;
     b.sql("CREATE TABLE u AS SELECT 3 AS x").await;
     assert!(b.postgres.histories().checkpoint_after_promote().await.unwrap());
@@ -125,7 +125,7 @@ async fn cleanly_stopped_primary_has_not_diverged() {
     let a = Node::primary("a").await;
     let b = Node::standby_of(&a, "b").await;
     let JobEnd::Stopped(Some(position)) = a.run(Job::Stop(fast_stop())).await else { panic!() };
-    assert_eq!(b.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    assert_eq!(b.run(PROMOTE).await, JobEnd::Done);
     list_a_zeroed_segment_first(&a);
     let comparison = compared(&a, &b).await;
     let switchpoint = comparison.leader_history.as_ref().unwrap().switch_points()[0].lsn;
@@ -171,7 +171,7 @@ async fn with_stale_history() -> (Node, Node) {
     let c = Node::standby_of(&a, "c").await;
     a.run(Job::Stop(fast_stop())).await;
     std::fs::write(b.config.data_dir.join(SECOND), "1\t0/100060\tabandoned\n").unwrap();
-    assert_eq!(c.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    assert_eq!(c.run(PROMOTE).await, JobEnd::Done);
     c.make_slot(&b).await;
     (b, c)
 }
@@ -202,12 +202,12 @@ async fn standby_that_followed_a_stale_history_restarts_without_it() {
     let a = Node::primary("a").await;
     let b = Node::standby_of(&a, "b").await;
     a.run(Job::Stop(fast_stop())).await;
-    assert_eq!(b.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    assert_eq!(b.run(PROMOTE).await, JobEnd::Done);
     let c = Node::standby_of(&b, "c").await;
     let d = Node::standby_of(&b, "d").await;
     b.run(Job::Stop(fast_stop())).await;
     std::fs::write(d.config.data_dir.join(THIRD), "1\t0/100060\tof another\n2\tF/60\tof another\n").unwrap();
-    assert_eq!(c.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    assert_eq!(c.run(PROMOTE).await, JobEnd::Done);
     c.make_slot(&d).await;
     d.postgres.change_upstream_by_reload(&c.upstream(), Role::Replica).await.unwrap();
     d.until("it targets the stale timeline", |_| d.log().contains("new target timeline is 3")).await;
@@ -224,7 +224,7 @@ async fn promotion_skips_the_timeline_id_of_a_stale_history() {
     b.run(Job::Stop(fast_stop())).await;
     let alone = Job::StartStandby { upstream: Upstream::None, role: Role::Replica, timeout: None };
     assert_eq!(b.run(alone).await, JobEnd::Done);
-    assert_eq!(b.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    assert_eq!(b.run(PROMOTE).await, JobEnd::Done);
     assert!(b.config.data_dir.join(THIRD).exists());
 }
 
@@ -243,7 +243,7 @@ async fn colliding_timelines() -> (Node, Node) {
         if node.probe().await.process == Process::Absent {
             assert_eq!(node.run(alone).await, JobEnd::Done);
         }
-        assert_eq!(node.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+        assert_eq!(node.run(PROMOTE).await, JobEnd::Done);
         node.sql(&format!("INSERT INTO t VALUES ('{row}')")).await;
         assert!(node.postgres.histories().checkpoint_after_promote().await.unwrap());
     }
@@ -300,7 +300,7 @@ async fn promoted_again(node: &Node) {
     node.run(Job::Stop(fast_stop())).await;
     let alone = Job::StartStandby { upstream: Upstream::None, role: Role::Replica, timeout: None };
     assert_eq!(node.run(alone).await, JobEnd::Done);
-    assert_eq!(node.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    assert_eq!(node.run(PROMOTE).await, JobEnd::Done);
     assert!(node.postgres.histories().checkpoint_after_promote().await.unwrap());
 }
 
@@ -311,7 +311,7 @@ async fn timelines_with_the_same_fork_differ_in_their_wal() {
     let c = Node::standby_of(&a, "c").await;
     a.run(Job::Stop(fast_stop())).await;
     for node in [&b, &c] {
-        assert_eq!(node.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+        assert_eq!(node.run(PROMOTE).await, JobEnd::Done);
         assert!(node.postgres.histories().checkpoint_after_promote().await.unwrap());
     }
     // b writes more than c.
@@ -331,7 +331,7 @@ async fn timelines_with_the_same_fork_differ_in_their_wal() {
 
     // An ordinary divergence from the same timeline 2, without a collision.
     let d = Node::standby_of(&c, "d").await;
-    assert_eq!(d.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    assert_eq!(d.run(PROMOTE).await, JobEnd::Done);
     c.sql("CREATE TABLE u (x text)").await;
     c.run(Job::Stop(fast_stop())).await;
     let comparison = compared(&c, &d).await;
@@ -360,7 +360,7 @@ async fn received_wal_of_another_timeline_is_detected() {
     let d = Node::standby_of(&b, "d").await;
     a.run(Job::Stop(fast_stop())).await;
     for node in [&b, &c] {
-        assert_eq!(node.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+        assert_eq!(node.run(PROMOTE).await, JobEnd::Done);
     }
     b.sql("CREATE TABLE t (x text)").await;
     d.replays_all_of(&b).await;
@@ -591,7 +591,7 @@ async fn data_without_a_checkpoint_on_its_timeline_is_rewound() {
     // The checkpoint after the promotion spreads these pages over minutes.
     a.sql("CREATE TABLE t AS SELECT generate_series(1, 100000) AS i").await;
     b.replays_all_of(&a).await;
-    assert_eq!(b.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    assert_eq!(b.run(PROMOTE).await, JobEnd::Done);
     b.sql("DELETE FROM t WHERE i > 2").await;
     c.replays_all_of(&b).await;
     c.stop_streaming().await;
@@ -601,7 +601,7 @@ async fn data_without_a_checkpoint_on_its_timeline_is_rewound() {
     assert_eq!(facts.data.present().unwrap().control.as_ref().unwrap().checkpoint_timeline, Some(Timeline::FIRST));
     let start = |upstream| Job::StartStandby { upstream, role: Role::Replica, timeout: None };
     assert_eq!(b.run(start(Upstream::None)).await, JobEnd::Done);
-    assert_eq!(c.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    assert_eq!(c.run(PROMOTE).await, JobEnd::Done);
     assert!(c.postgres.histories().checkpoint_after_promote().await.unwrap());
     c.make_slot(&b).await;
 

@@ -4,7 +4,7 @@ use serde_json::json;
 use tamada_model::*;
 use tamada_postgres::ProbeOptions;
 
-use crate::node::{Node, TIMEOUT, bin_dir, credentials, fast_stop};
+use crate::node::{Node, PROMOTE, TIMEOUT, bin_dir, credentials, fast_stop};
 
 /// The monitoring query on a new connection.
 async fn probe(node: &Node) -> Live {
@@ -48,7 +48,7 @@ async fn role_and_database_defaults_stop_neither_monitoring_nor_rewind() {
     assert!(probe(&b).await.is_streaming());
     assert_eq!(probe(&a).await.replication[0].state, "streaming", "only a privileged role sees the state");
 
-    assert_eq!(b.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    assert_eq!(b.run(PROMOTE).await, JobEnd::Done);
     on_a.batch_execute("CREATE TABLE only_on_a AS SELECT 1").await.unwrap();
     assert!(b.postgres.histories().checkpoint_after_promote().await.unwrap());
     a.run(Job::Stop(fast_stop())).await;

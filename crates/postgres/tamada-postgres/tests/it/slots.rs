@@ -3,7 +3,7 @@
 use serde_json::json;
 use tamada_model::*;
 
-use crate::node::{Node, TIMEOUT, clone_from, document};
+use crate::node::{Node, PROMOTE, TIMEOUT, clone_from, document};
 
 fn wanted(name: &str, user: SlotConsumer, lsn: Option<Lsn>) -> WantedSlot {
     WantedSlot { name: name.into(), consumer: user, lsn, history: ConsumerHistory::Compatible }
@@ -214,7 +214,7 @@ async fn a_copied_logical_slot_misses_nothing_after_a_promotion() {
     two.batch_execute("COMMIT").await.unwrap();
     third.batch_execute("INSERT INTO t VALUES (5)").await.unwrap();
     standby.replays_all_of(&leader).await;
-    assert_eq!(standby.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    assert_eq!(standby.run(PROMOTE).await, JobEnd::Done);
     assert_eq!(standby.consume().await, [2, 5]);
 
     // The standby's `xmin` stays on the leader while the standby is absent, and is released once it streams from

@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::json;
 use tamada_model::*;
 
-use crate::node::{Node, TIMEOUT, fast_stop};
+use crate::node::{Node, PROMOTE, TIMEOUT, fast_stop};
 
 /// The node as a remote upstream, listed after a host on which nothing listens.
 fn remote(node: &Node) -> RemoteMember {
@@ -61,7 +61,7 @@ async fn sites_swap_roles_through_the_archive_without_a_rewind() {
             facts.probe.live().is_some_and(|live| live.wal_position() > end.checkpoint)
         })
         .await;
-    assert_eq!(second.run(Job::Promote { wait: Duration::from_secs(60) }).await, JobEnd::Done);
+    assert_eq!(second.run(Job::Promote { wait: Duration::from_secs(60), is_handed_over: false }).await, JobEnd::Done);
     second.sql("INSERT INTO t VALUES (3)").await;
     first.replays_all_of(&second).await;
     assert_eq!(count(&first).await.as_deref(), Some("3"));
@@ -136,8 +136,8 @@ async fn a_promotion_gives_up_its_only_source_of_wal_after_progress_timeout() {
 
     let has_limit = |waiting: &Waiting| waiting.waits_for.contains("restore_command") && waiting.limit == Some(limit);
     let shown = second.until("the limit is progress_timeout", |facts| facts.waits.iter().any(has_limit));
-    assert_eq!(tokio::join!(second.run(Job::Promote { wait: TIMEOUT }), shown).0, JobEnd::StillStarting);
+    assert_eq!(tokio::join!(second.run(PROMOTE), shown).0, JobEnd::StillStarting);
     let start = Job::StartStandby { upstream: archive, role: Role::StandbyLeader, timeout: None };
     assert_eq!(second.run(start).await, JobEnd::Done);
-    assert_eq!(second.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    assert_eq!(second.run(PROMOTE).await, JobEnd::Done);
 }

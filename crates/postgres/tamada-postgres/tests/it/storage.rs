@@ -9,7 +9,7 @@ use tamada_model::*;
 use tamada_postgres::{JobHandle, ProbeOptions};
 
 use crate::clone::await_file;
-use crate::node::{Node, TIMEOUT, bin_dir, clone_from, document, fast_stop};
+use crate::node::{Node, PROMOTE, TIMEOUT, bin_dir, clone_from, document, fast_stop};
 use crate::rewind::rewind_from;
 
 pub fn write(path: PathBuf, text: &str) {
@@ -153,7 +153,7 @@ async fn data_that_is_set_aside_can_be_read_beside_the_new_clone() {
     let primary = primary_with_tablespace().await;
     let node = on_volumes(&primary).await;
     assert_eq!(node.run(clone_from(&primary)).await, JobEnd::Done);
-    assert_eq!(node.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    assert_eq!(node.run(PROMOTE).await, JobEnd::Done);
     node.sql("INSERT INTO t VALUES (-7)").await;
     let source = CloneSource::Member { member: primary.member(), is_leader: true };
     let (then_follow, old_data) = (primary.upstream(), OldData::SetAside);
@@ -271,14 +271,14 @@ async fn host_files_survive_a_rewind_and_its_interruption() {
     let mut node = on_volumes(&primary).await;
     assert_eq!(node.run(clone_from(&primary)).await, JobEnd::Done);
     // The member leaves timeline 1 first, and the primary leaves it later, twice.
-    assert_eq!(node.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    assert_eq!(node.run(PROMOTE).await, JobEnd::Done);
     node.sql("DELETE FROM t").await;
     node.run(Job::Stop(fast_stop())).await;
     for _ in 0..2 {
         primary.run(Job::Stop(fast_stop())).await;
         let alone = Job::StartStandby { upstream: Upstream::None, role: Role::Replica, timeout: None };
         assert_eq!(primary.run(alone).await, JobEnd::Done);
-        assert_eq!(primary.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+        assert_eq!(primary.run(PROMOTE).await, JobEnd::Done);
     }
     assert!(primary.postgres.histories().checkpoint_after_promote().await.unwrap());
     write(primary.config.data_dir.join("server.key"), "a's");

@@ -10,7 +10,7 @@ use tamada_model::*;
 use tamada_pg_client::pooler::{LOOKUP_FUNCTION, PoolerAccess};
 use tamada_postgres::{FetchError, JobHandle, Postgres, ProbeOptions};
 
-use crate::node::{Node, TIMEOUT, credentials, fast_stop};
+use crate::node::{Node, PROMOTE, TIMEOUT, credentials, fast_stop};
 
 fn plan(from: u32) -> UpgradePlan {
     let options = UpgradeOptions { update_extensions: true, ..UpgradeOptions::default() };
@@ -90,7 +90,7 @@ async fn follow(node: &Node, upstream: Upstream) -> JobEnd {
 
 async fn lead(node: &Node) {
     assert_eq!(follow(node, Upstream::None).await, JobEnd::Done);
-    assert_eq!(Box::pin(node.run(Job::Promote { wait: TIMEOUT })).await, JobEnd::Done);
+    assert_eq!(Box::pin(node.run(PROMOTE)).await, JobEnd::Done);
 }
 
 async fn stop(node: &Node) {

@@ -9,7 +9,7 @@ use crate::rules::divergence::rewind::is_on_other_timeline;
 use crate::rules::fast_failover::forbids_streaming;
 use crate::rules::{stall, switchover};
 use crate::types::decision::Note;
-use crate::types::state::AgentState;
+use crate::types::state::{AgentState, Handover};
 use crate::types::view::View;
 
 use super::{SyncStep, SyncView, candidates, sites};
@@ -27,6 +27,7 @@ const CHECKPOINT_DELAY: Duration = Duration::from_secs(5);
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Until [`LIMIT`].
 const MAX_POLL_INTERVAL: Duration = Duration::from_millis(500);
+const SMALLEST_WAL_PAGE: u64 = 1024;
 
 impl SyncView<'_> {
     /// A standby follows a promotion only when it has replayed the WAL that it has. If the new leader did not wait, the
@@ -62,7 +63,7 @@ impl SyncView<'_> {
     /// The member has handed the lock over to this one, and its agent is restarting it as a standby.
     fn is_returning(&self, name: &MemberName, member: &Member) -> bool {
         let restart = [State::Stopping, State::Stopped, State::Starting, State::Running];
-        self.view.state.leader.handed_over_by.as_ref() == Some(name)
+        self.view.state.leader.handover.as_ref().is_some_and(|handover| handover.from == *name)
             && member.agent.is_some_and(|agent| agent != agent.exited())
             && restart.iter().any(|state| member.state.as_deref() == Some(state.text()))
             && member.stuck.is_none()
@@ -106,13 +107,20 @@ impl SyncView<'_> {
     }
 }
 
-/// The former leader, if it has released the free lock on request, and this member has all its WAL. It then restarts as
+/// Whether the former leader has released the free lock on request, and this member has its WAL. It then restarts as
 /// a standby at once, and needs no rewind. An agent that stops releases the lock in the same way, but without a request.
-pub fn handed_over_by(view: &View<'_>) -> Option<MemberName> {
-    let cluster = view.cluster()?;
+pub fn handover(view: &View<'_>) -> Option<Handover> {
+    let (cluster, mine) = (view.cluster()?, view.wal_position()?);
     let is_requested = cluster.failover.as_ref().is_some_and(|request| switchover::is_imminent(view, &request.value));
-    let has_all_wal = cluster.shutdown_timeline().is_some() && view.wal_position() >= Some(cluster.status.optime);
-    super::active(view.settings, cluster)?.leader.clone().filter(|_| is_requested && has_all_wal)
+    let (timeline, published) = (cluster.shutdown_timeline()?, cluster.status.optime);
+    let from = super::active(view.settings, cluster)?.leader.clone().filter(|_| is_requested && mine >= published)?;
+    // A shutdown that was already published under the lock may be the predecessor's.
+    let under_lock = view.state.race.cluster_with_leader.as_ref().filter(|before| before.leader_name() == Some(&from));
+    let is_its_shutdown = under_lock.is_some_and(|before| before.status != cluster.status);
+    // The published position is the start of the checkpoint or of a WAL switch before it. A walsender stops short of
+    // the end of the WAL only at the end of a page.
+    let has_checkpoint = mine > published && !mine.bytes().is_multiple_of(SMALLEST_WAL_PAGE);
+    Some(Handover { from, is_complete: is_its_shutdown && has_checkpoint && view.timeline() == Some(timeline) })
 }
 
 /// Whether queries keep this member from streaming while the primary has no synchronous standby.

@@ -88,13 +88,20 @@ pub struct JobFailure {
     pub attempts: u32,
 }
 
+#[derive(Clone, PartialEq, Debug)]
+pub struct Handover {
+    pub from: MemberName,
+    /// This member is known to have the former leader's shutdown checkpoint, so no server has more WAL.
+    pub is_complete: bool,
+}
+
 /// State for the time in which this member holds the lock. The fields end at different steps of a promotion or
 /// demotion, so each is reset separately.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct LeaderState {
     pub tenure: Tenure,
-    /// The former leader, if this tenure began with a switchover in synchronous mode.
-    pub handed_over_by: Option<MemberName>,
+    /// The switchover in synchronous mode with which this tenure began.
+    pub handover: Option<Handover>,
     /// Empty except while a new primary's commits may wait for its first standby.
     pub replay_progress: ReplayProgress,
     /// The data that the failover to this member may lose; `None` if no loss is known.

@@ -52,7 +52,7 @@ fn start_random_job(fixture: &mut Fixture, host: Host, rng: &mut Rng) {
     let primary = HOSTS.into_iter().find(|other| *other != host && fixture.pg.is_writable(*other));
     let job = match (primary, fixture.pg.is_running(host)) {
         (None, false) if rng.ratio(1, 2) => start_as_primary(),
-        (None, true) if rng.ratio(1, 2) => Job::Promote { wait: Duration::from_secs(10) },
+        (None, true) if rng.ratio(1, 2) => Job::Promote { wait: Duration::from_secs(10), is_handed_over: false },
         (None, _) => stop_fast(),
         (Some(primary), running) => {
             fixture.create_slots(primary);
@@ -80,7 +80,7 @@ fn random_standby_job(primary: Host, running: bool, rng: &mut Rng) -> Job {
         stop(StopMode::Immediate, None),
         stop(StopMode::Fast, Some(Duration::from_secs(5))),
         Job::Restart { timeout: None },
-        Job::Promote { wait: Duration::from_secs(10) },
+        Job::Promote { wait: Duration::from_secs(10), is_handed_over: false },
     ];
     let usual = if running { &jobs[..] } else { &jobs[..6] };
     rng.pick(usual).clone()

@@ -178,9 +178,15 @@ fn promotion_starts_a_timeline_and_checkpoints_later() {
 fn promoting_a_primary_or_stopped_server_fails() {
     let mut fixture = Fixture::cluster(13);
     fixture.command(A, Command::SetRole(Role::Replica));
-    assert!(matches!(fixture.run_job(A, Job::Promote { wait: Duration::from_secs(1) }), JobEnd::Failed(_)));
+    assert!(matches!(
+        fixture.run_job(A, Job::Promote { wait: Duration::from_secs(1), is_handed_over: false }),
+        JobEnd::Failed(_)
+    ));
     fixture.run_job(B, stop_fast());
-    assert!(matches!(fixture.run_job(B, Job::Promote { wait: Duration::from_secs(1) }), JobEnd::Failed(_)));
+    assert!(matches!(
+        fixture.run_job(B, Job::Promote { wait: Duration::from_secs(1), is_handed_over: false }),
+        JobEnd::Failed(_)
+    ));
 }
 
 #[test]

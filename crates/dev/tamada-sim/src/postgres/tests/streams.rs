@@ -200,7 +200,7 @@ fn replay_may_lag_behind_what_is_flushed_and_a_promotion_replays_the_rest() {
     let standby = facts.probe.live().unwrap().standby().unwrap();
     assert!(standby.received > standby.replayed && fixture.holds(B, write));
     fixture.pg.kill_postmaster(A, fixture.now);
-    let promotion = fixture.begin(B, Job::Promote { wait: Duration::from_secs(60) });
+    let promotion = fixture.begin(B, Job::Promote { wait: Duration::from_secs(60), is_handed_over: false });
     fixture.advance(10);
     assert_eq!(fixture.end_of(promotion), None);
     fixture.run_until(|fixture| fixture.pg.is_writable(B));
