@@ -8,8 +8,13 @@ use std::path::PathBuf;
 pub(crate) fn without_address(open_files: &[PathBuf]) -> Vec<(PathBuf, IpAddr)> {
     let tables = ["/proc/thread-self/net/tcp", "/proc/thread-self/net/tcp6"].map(std::fs::read_to_string);
     let sockets = tables.iter().flatten().flat_map(|table| table.lines()).filter_map(parse);
-    let is_lost = |ip: IpAddr| UdpSocket::bind((ip, 0)).is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable);
     sockets.filter(|(file, ip)| open_files.contains(file) && is_lost(*ip)).collect()
+}
+
+/// With `net.ipv4.ip_nonlocal_bind`, only the lookup of a route fails. Nothing is sent.
+fn is_lost(ip: IpAddr) -> bool {
+    let routed = UdpSocket::bind((ip, 0)).and_then(|socket| socket.connect(socket.local_addr()?));
+    routed.is_err_and(|error| matches!(error.kind(), ErrorKind::AddrNotAvailable | ErrorKind::NetworkUnreachable))
 }
 
 /// The kernel prints an address as 32-bit words in the host's byte order.

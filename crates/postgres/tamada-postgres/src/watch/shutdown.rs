@@ -84,14 +84,18 @@ impl Postgres {
         }
     }
 
-    /// A walsender whose local address the host has lost will get no confirmation, so its deadline is not awaited.
-    async fn terminate_cut_off_walsenders(&self, server: &[Activity]) {
-        let files: Vec<PathBuf> = server.iter().flat_map(|process| process.open_files.clone()).collect();
+    /// A connection whose local address the host has lost gets no confirmation and no startup packet, so its deadline is
+    /// not awaited. The former leader removes a virtual IP while its clients try to reconnect.
+    async fn terminate_cut_off_connections(&self, server: &[Activity]) {
+        // Neither the postmaster, nor a program such as the `archive_command`.
+        let children = || server.iter().filter(|process| process.parent == server[0].pid);
+        let files: Vec<PathBuf> = children().flat_map(|process| process.open_files.clone()).collect();
         let lost = self.0.files.disk.samples.run(SAMPLE_TIMEOUT, move || sockets::without_address(&files)).await;
         for (socket, ip) in lost.unwrap_or_default() {
-            for walsender in server.iter().filter(|process| process.open_files.contains(&socket)) {
-                tracing::warn!("terminating walsender {}: this host no longer has the address {ip}", walsender.pid);
-                walsender.signal(Signal::TERM);
+            for process in children().filter(|process| process.open_files.contains(&socket)) {
+                let kind = if process.is("walsender") { "walsender" } else { "process" };
+                tracing::warn!("terminating {kind} {}: this host no longer has the address {ip}", process.pid);
+                process.signal(Signal::TERM);
             }
         }
     }
@@ -119,8 +123,8 @@ impl Postgres {
             watch.record_progress();
         }
         let is_walsender = matches!(obstacle.wait, Wait::Consumers | Wait::Standbys);
-        if is_walsender {
-            self.terminate_cut_off_walsenders(&server).await;
+        if is_walsender || obstacle.wait == Wait::Handshakes {
+            self.terminate_cut_off_connections(&server).await;
         }
         let advancing = obstacle.processes.iter().filter(|process| !reads.is_rereading(process, segment_size));
         // The walsenders are told to finish only when a checkpoint that was already running has ended.

@@ -180,6 +180,38 @@ fn a_switchover_ends_the_connections_that_outlast_postgresql() {
 
 #[test]
 #[ignore = "make test-all"]
+fn a_shutdown_does_not_wait_for_a_client_of_a_removed_address() {
+    with_machines(|| {
+        let timing = Timing { ttl: 30, loop_wait: 1, retry_timeout: 5 };
+        let (mut cluster, _owners) = configured_cluster(DcsKind::Etcd, 1, timing);
+        let is_released = cluster.base.join("released");
+        let command = format!("until test -e {}; do sleep 0.1; done", is_released.display());
+        cluster.members[0].parameters += &format!(", archive_mode: 'on', archive_command: '{command}'");
+        configure(&cluster, 0, "");
+        start(&mut cluster, 0);
+        cluster.wait_for_cluster(0);
+        // From version 18 the postmaster ends a half-open connection itself.
+        let awaits_handshakes = cluster.sql(0, "select current_setting('server_version_num')::int < 180000");
+        let address = |verb| cluster.testbed.machine(0).ip(format!("address {verb} {V4}/24 dev net"));
+        address("add");
+        // As for HAProxy. The address can then be bound after its removal.
+        let allow = || std::fs::write("/proc/sys/net/ipv4/ip_nonlocal_bind", "1");
+        cluster.testbed.machine(0).run_blocking(allow).unwrap();
+        let agent = cluster.members[0].agent_pid().unwrap();
+        assert!(Command::new("kill").arg(agent.to_string()).status().unwrap().success());
+        wait("the sessions have ended", || cluster.log(0).find("LOG:  shutting down"));
+        let _half_open = cluster.client_machine().run_blocking(|| TcpStream::connect((V4, 5432))).unwrap();
+        address("del");
+        std::fs::write(&is_released, "").unwrap();
+        cluster.wait_for_exit(0);
+        let log = cluster.log(0);
+        assert!(!log.contains("the stop has waited"), "{log}");
+        assert_eq!(log.contains("no longer has the address"), awaits_handshakes.unwrap().trim() == "t", "{log}");
+    });
+}
+
+#[test]
+#[ignore = "make test-all"]
 fn in_a_cloud_the_resets_wait_until_the_provider_has_moved_the_address() {
     with_machines(|| {
         let timing = Timing { ttl: 30, loop_wait: 1, retry_timeout: 5 };
