@@ -34,6 +34,7 @@ mod start;
 pub mod start_failure;
 mod start_fallback;
 pub(crate) mod stop;
+mod superseded_wal;
 mod unreached_timeline;
 
 use tamada_model::{Job, JobEnd, State};

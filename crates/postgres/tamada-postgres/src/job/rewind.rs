@@ -3,7 +3,6 @@
 //! pg_rewind overwrites files in place. After an interruption the directory mixes two histories and must not be
 //! started. A marker file next to it records that until pg_rewind has succeeded, or has ended without a write.
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -16,13 +15,12 @@ use tamada_process::child::{ChildError, Output};
 use tamada_process::{child, pasteable};
 
 use super::stop::RunCallback;
-use super::{JobHandle, Outcome};
+use super::{JobHandle, Outcome, superseded_wal};
 use crate::configure::files;
 use crate::connect::rewind_credentials;
 use crate::divergence::missing_wal;
 use crate::inspect::data_dir::has_backup_label;
 use crate::inspect::trials::REWIND_CALLS;
-use crate::inspect::wal_sample::SegmentPosition;
 use crate::local_wal::CONTROL_TIMEOUT;
 use crate::markers::Marker;
 use crate::options::{Program, options};
@@ -153,7 +151,7 @@ impl Postgres {
             return Ok(self.classify_failure(from, upstream, &error.with_causes()).await);
         }
         if let Some(size) = segment_size {
-            self.files(move |config| remove_superseded_segments(&config.data_dir, &history, size)).await?;
+            self.files(move |config| superseded_wal::remove(&config.data_dir, &history, size)).await?;
         }
         self.0.histories.forget_standstill();
         self.0.histories.report_discarded_wal(discarded);
@@ -458,42 +456,6 @@ impl Postgres {
     }
 }
 
-/// pg_rewind keeps the local segment in which the timelines fork. If the source no longer has its own, PostgreSQL would
-/// fall back to the local one and replay the abandoned WAL in it. The source's segment, which an archive may have,
-/// starts with the same WAL up to the fork.
-fn remove_superseded_segments(data_dir: &Path, history: &Lineage, segment_size: u64) -> Result<(), PgError> {
-    // Without the label, pg_rewind has found nothing to do.
-    if !has_backup_label(data_dir) {
-        return Ok(());
-    }
-    let present = wal::segments(data_dir).map_err(PgError::file("looking for WAL in", data_dir))?;
-    for name in superseded_segments(&present, history, segment_size) {
-        let path = data_dir.join("pg_wal").join(name);
-        tracing::info!("removing {}: it continues an abandoned timeline", path.display());
-        std::fs::remove_file(&path).map_err(PgError::file("removing", &path))?;
-    }
-    std::fs::File::open(data_dir.join("pg_wal"))
-        .and_then(|directory| directory.sync_all())
-        .map_err(PgError::file("syncing pg_wal in", data_dir))
-}
-
-/// The ancestors' files for each segment in which a timeline begins whose own file is absent.
-fn superseded_segments(present: &BTreeSet<String>, history: &Lineage, segment_size: u64) -> BTreeSet<String> {
-    // A history may have thousands of timelines, of which few still have files.
-    let with_files: BTreeSet<Timeline> = present.iter().filter_map(|name| wal::timeline_of(name)).collect();
-    let ancestors: Vec<Timeline> =
-        history.spans().map(|span| span.timeline).filter(|it| with_files.contains(it)).collect();
-    let mut found = BTreeSet::new();
-    for begun in history.spans().skip(1) {
-        let Some(segment) = SegmentPosition::at(begun.start(), segment_size) else { continue };
-        if !present.contains(&segment.file_name(begun.timeline)) {
-            let names = ancestors.iter().filter(|it| **it < begun.timeline).map(|it| segment.file_name(*it));
-            found.extend(names.filter(|name| present.contains(name)));
-        }
-    }
-    found
-}
-
 /// The source's timelines, each with its start position, newest first.
 fn marker_lines(history: &Lineage) -> Vec<String> {
     let later = history.spans().rev().filter_map(|span| Some(format!("{} {}", span.timeline, span.fork?.lsn)));
@@ -541,23 +503,5 @@ fn source(upstream: &Upstream) -> Option<RewindSource> {
             host: remote.host.clone()?,
             port: remote.port.unwrap_or(POSTGRES_PORT),
         }),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use tamada_model::Lsn;
-
-    use super::*;
-
-    #[test]
-    fn a_segment_is_superseded_if_the_timeline_that_begins_in_it_has_no_file() {
-        const SIZE: u64 = 16 << 20;
-        let timeline = |number| Timeline::new(number).unwrap();
-        let fork = |number| Lsn::new(u64::from(number) * SIZE + 100);
-        let history = Lineage::new((1..5000).map(|number| (timeline(number), fork(number)).into()), timeline(5000));
-        let name = |(number, segment)| SegmentPosition::at(fork(segment), SIZE).unwrap().file_name(timeline(number));
-        let present = [(4998, 4997), (4998, 4998), (4999, 4998), (4999, 4999), (5000, 5000)].map(name).into();
-        assert_eq!(superseded_segments(&present, &history, SIZE), [name((4999, 4999))].into());
     }
 }

@@ -84,6 +84,25 @@ async fn diverged_primary_is_rewound_and_follows() {
 }
 
 #[tokio::test]
+async fn a_rewind_leaves_one_file_for_the_segment_of_the_fork() {
+    let (a, b) = diverged().await;
+    let fork = b.sql("SELECT substr(pg_walfile_name(pg_last_wal_replay_lsn()), 9)").await.unwrap();
+    // What a promotion leaves with `archive_mode`.
+    let (wal, partial) = (b.config.data_dir.join("pg_wal"), format!("00000001{fork}.partial"));
+    std::fs::rename(wal.join(format!("00000001{fork}")), wal.join(&partial)).unwrap();
+    b.sql(&format!("COPY (SELECT) TO '{}/archive_status/{partial}.done'", wal.display())).await;
+    a.run(Job::Stop(fast_stop())).await;
+    assert_eq!(a.run(rewind_from(&b)).await, JobEnd::Done);
+    let directories = ["pg_wal", "pg_wal/archive_status"].map(|it| std::fs::read_dir(a.config.data_dir.join(it)));
+    let names = directories.into_iter().flatten().flatten().map(|it| it.unwrap().file_name().into_string().unwrap());
+    assert_eq!(names.filter(|name| name.contains(&fork)).collect::<Vec<_>>(), [format!("00000002{fork}")]);
+    let job = Job::StartStandby { upstream: b.upstream(), role: Role::Replica, timeout: None };
+    assert_eq!(a.run(job).await, JobEnd::Done);
+    a.until("it streams", Node::streams).await;
+    assert_eq!(a.sql("SELECT (SELECT sum(x) FROM t) + count(*) FROM u").await.as_deref(), Some("2"));
+}
+
+#[tokio::test]
 async fn reinitialize_reports_discarded_wal() {
     let (a, b) = diverged().await;
     a.run(Job::Stop(fast_stop())).await;
