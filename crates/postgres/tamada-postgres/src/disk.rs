@@ -77,6 +77,8 @@ pub(crate) struct Disk {
     pub programs: ThreadLimit,
     /// For the files that configure pgBackRest, whose writes must stay in order.
     pub pgbackrest_config: ThreadLimit,
+    /// For the flushes beside a clone or a rewind.
+    pub writeback: ThreadLimit,
 }
 
 impl Default for Disk {
@@ -89,6 +91,7 @@ impl Default for Disk {
             records: ThreadLimit::new(1),
             programs: ThreadLimit::new(1),
             pgbackrest_config: ThreadLimit::new(1),
+            writeback: ThreadLimit::new(1),
         }
     }
 }

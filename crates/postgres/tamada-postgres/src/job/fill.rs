@@ -18,7 +18,7 @@ use crate::markers::{self, Marker, Markers};
 use crate::process::orphans;
 use crate::process::pid_file::{self, PidFile};
 use crate::storage::staging::{Destinations, Targets};
-use crate::storage::{self, Baseline, Layout, fstab, preserve};
+use crate::storage::{self, Baseline, Layout, fstab, preserve, writeback};
 use crate::watch::tool_run::ToolExit;
 use crate::{PgError, Postgres, bootstrap_record};
 
@@ -97,9 +97,13 @@ impl Postgres {
             let (layout, targets) = self.make_room(layout, filler, destinations.clone()).await?;
             self.0.jobs.copy_layout.set(Some(layout.clone()));
             let started = |group| self.0.markers.record_process_group(Marker::Copy, group);
-            let program = self.0.waits.run_tool(label, command(&targets), &handle.cancel, started);
+            let (command, tablespaces) = (command(&targets), Vec::from_iter(layout.tablespaces.clone()));
+            let flushes = filler == CopyMethod::Tool && writeback::is_wanted(&command);
+            let flushing = writeback::keep_flushing(&self.0.files.disk.writeback, &targets.data_dir, &tablespaces);
+            let program = self.0.waits.run_tool(label, command, &handle.cancel, started);
             let exit = tokio::select! {
                 exit = self.with_inner_marker(&layout, program) => exit?,
+                never = flushing, if flushes => match never {},
                 // With `keep_data`, the size of the directory says nothing about the progress.
                 never = self.keep_measuring(), if filler == CopyMethod::Script => match never {},
             };

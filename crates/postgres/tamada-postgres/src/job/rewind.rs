@@ -25,7 +25,7 @@ use crate::local_wal::CONTROL_TIMEOUT;
 use crate::markers::Marker;
 use crate::options::{Program, options};
 use crate::process::pid_file;
-use crate::storage::{self, preserve};
+use crate::storage::{self, preserve, writeback};
 use crate::supervisor::{conf_path, is_inside};
 use crate::tools::Tool;
 use crate::{PgError, Postgres, pgpass, wal};
@@ -417,12 +417,12 @@ impl Postgres {
         let user = options(&config.rewind_options, Program::Rewind);
         user.errors.iter().for_each(|error| tracing::error!("{error}"));
         command.args(user.args);
-        self.0
-            .waits
-            .run_tool_collecting(command, &handle.cancel, |group| {
-                self.0.markers.record_process_group(Marker::Rewind, group)
-            })
-            .await
+        let started = |group| self.0.markers.record_process_group(Marker::Rewind, group);
+        let (flushes, data_dir) = (writeback::is_wanted(&command), self.data_dir());
+        tokio::select! {
+            output = self.0.waits.run_tool_collecting(command, &handle.cancel, started) => output,
+            never = writeback::keep_flushing(&self.0.files.disk.writeback, &data_dir, &[]), if flushes => match never {},
+        }
     }
 
     /// Whether `--restore-target-wal` works: always from PostgreSQL 15, and before that only with the configuration

@@ -32,7 +32,7 @@ pub(crate) struct Layout {
     /// Directories whose WAL files are this member's.
     pub(super) wal_dirs: BTreeSet<PathBuf>,
     /// Tablespace locations whose subdirectory for this major version is this member's.
-    pub(super) tablespaces: BTreeSet<PathBuf>,
+    pub(crate) tablespaces: BTreeSet<PathBuf>,
     /// A hash of the data before a `keep_data` replica method ran, if the data was complete.
     fingerprint: Option<u64>,
     /// The failed copy has been removed, so whatever is in the data directory belongs to the host.

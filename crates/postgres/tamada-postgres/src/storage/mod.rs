@@ -18,6 +18,7 @@ pub(crate) mod placement;
 pub(crate) mod preserve;
 pub(crate) mod staging;
 pub(crate) mod tree;
+pub(crate) mod writeback;
 
 use std::path::Path;
 
