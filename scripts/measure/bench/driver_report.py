@@ -1,5 +1,6 @@
 """The results of the scenario `drivers`: a table with a column for each driver, and its targets."""
 
+import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from itertools import product
@@ -56,6 +57,11 @@ class Cell:
     def of(cls, runs: Sequence[dict[str, float]]) -> Self:
         gap = max(run["gap_s"] if run["recovered"] else inf for run in runs)
         return cls(gap, *(int(max(run[name] for run in runs)) for name in ("errors", "hung", "lost")))
+
+    @classmethod
+    def parse(cls, text: str) -> Self:
+        figures = {word: number for number, word in re.findall(r"([\d.]+) (\w+)", text)}
+        return cls(float(figures.get("s", inf)), *(int(figures.get(word, 0)) for word in ("failed", "hung", "lost")))
 
     def __str__(self) -> str:
         counts = [(self.errors, "{} failed"), (self.hung, "**{} hung**"), (self.lost, "**{} lost**")]
