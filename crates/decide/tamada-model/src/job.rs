@@ -89,7 +89,7 @@ pub enum Job {
     CopySlots { from: UpstreamMember, slots: Vec<LogicalSlot> },
     /// Run `pre_promote`, promote, and wait for the end of recovery.
     ///
-    /// `is_handed_over`: the former leader has shut down, and this server has its last record, so no server has WAL beyond the fork.
+    /// `is_handed_over`: this server has the former leader's shutdown checkpoint, so none has WAL beyond the fork.
     Promote { wait: Duration, is_handed_over: bool },
     /// Run crash recovery in single-user mode, which leaves a crashed primary cleanly shut down.
     CrashRecovery,

@@ -60,7 +60,7 @@ pub(crate) struct ServerState {
     pub may_be_promoting: bool,
     /// If stale, a diverged standby can acknowledge commits.
     pub diverged_standbys_shut_out: Arc<tokio::sync::OnceCell<()>>,
-    /// The promotion followed a switchover. If stale, a diverged standby can acknowledge commits.
+    /// The promotion followed a complete handover. If stale, a diverged standby can acknowledge commits.
     pub was_handed_over: bool,
     /// Read at adoption, and replaced when the primary leads under another name.
     pub leader_name: Option<LeaderName>,

@@ -70,10 +70,8 @@ fn potential_loss(view: &View<'_>, cluster: &Cluster) -> Option<PotentialLoss> {
     may_lose.then_some(PotentialLoss { leader, from: mine, last_reported: published })
 }
 
-/// A leader publishes its shutdown as it releases the lock, so one that was seen under a lock may be its predecessor's.
 fn former_leader_has_shut_down(view: &View<'_>, cluster: &Cluster) -> bool {
-    let under_lock = view.state.race.cluster_with_leader.as_ref().filter(|before| !before.is_unlocked());
-    under_lock.is_none_or(|before| before.status != cluster.status)
+    !view.state.race.saw_status_under_lock(cluster)
         && cluster.shutdown_timeline().is_some_and(|timeline| view.timeline() <= Some(timeline))
 }
 

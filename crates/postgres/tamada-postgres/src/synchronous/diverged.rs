@@ -46,7 +46,7 @@ impl SyncStandbys {
     /// 900 that no standby has.
     ///
     /// Without synchronous replication, the padding would put replicas beyond `maximum_lag_on_failover` until they stream.
-    /// After a switchover no standby has diverged, and the first commit would wait until one has received the padding.
+    /// After a complete handover no standby has diverged, and the first commit would wait for the padding.
     async fn switch_promotion_segment(&self) -> Result<(), PgError> {
         if self.server.with(|server| server.was_handed_over) {
             return Ok(());

@@ -114,9 +114,8 @@ pub fn handover(view: &View<'_>) -> Option<Handover> {
     let is_requested = cluster.failover.as_ref().is_some_and(|request| switchover::is_imminent(view, &request.value));
     let (timeline, published) = (cluster.shutdown_timeline()?, cluster.status.optime);
     let from = super::active(view.settings, cluster)?.leader.clone().filter(|_| is_requested && mine >= published)?;
-    // A shutdown that was already published under the lock may be the predecessor's.
-    let under_lock = view.state.race.cluster_with_leader.as_ref().filter(|before| before.leader_name() == Some(&from));
-    let is_its_shutdown = under_lock.is_some_and(|before| before.status != cluster.status);
+    let saw_it_lead = view.state.race.cluster_with_leader.as_ref().is_some_and(|it| it.leader_name() == Some(&from));
+    let is_its_shutdown = saw_it_lead && !view.state.race.saw_status_under_lock(cluster);
     // The published position is the start of the checkpoint or of a WAL switch before it. A walsender stops short of
     // the end of the WAL only at the end of a page.
     let has_checkpoint = mine > published && !mine.bytes().is_multiple_of(SMALLEST_WAL_PAGE);

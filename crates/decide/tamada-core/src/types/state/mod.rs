@@ -195,6 +195,11 @@ impl RaceState {
     pub fn peer_timeout(&self, ttl: Duration) -> Duration {
         tamada_model::peer_timeout(if self.repeats_query { ttl * 5 / 2 } else { ttl })
     }
+
+    /// A leader publishes its shutdown as it releases the lock, so one that was seen under a lock may be its predecessor's.
+    pub fn saw_status_under_lock(&self, cluster: &Cluster) -> bool {
+        self.cluster_with_leader.as_ref().is_some_and(|before| !before.is_unlocked() && before.status == cluster.status)
+    }
 }
 
 /// This member's bootstrap of the cluster. Replaced when a bootstrap begins.
