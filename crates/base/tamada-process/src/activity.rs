@@ -34,7 +34,7 @@ pub struct Activity {
     written: u64,
     /// Excludes them, because each program reads its libraries.
     pub read: u64,
-    /// Only for a walsender, and for a process without a title, as a backend is before its startup packet.
+    /// Only for a walsender.
     pub open_files: Vec<PathBuf>,
     /// It waits for a disk that completes other requests.
     is_queued: bool,
@@ -72,11 +72,16 @@ impl Activity {
             let read = |file: &str| read(&format!("{}/{file}", thread.path().display()));
             activity.add_thread(table::parse_stat(pid, &read("stat")), &read("schedstat"), &read("io"));
         }
-        if activity.is("walsender") || activity.purpose().is_none() {
-            let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
-            activity.open_files = descriptors.filter_map(|entry| fs::read_link(entry.path()).ok()).collect();
+        if activity.is("walsender") {
+            activity.open_files = activity.list_open_files();
         }
         Some(activity)
+    }
+
+    /// The targets of `/proc/PID/fd`, now.
+    pub fn list_open_files(&self) -> Vec<PathBuf> {
+        let descriptors = fs::read_dir(format!("/proc/{}/fd", self.pid)).into_iter().flatten().flatten();
+        descriptors.filter_map(|entry| fs::read_link(entry.path()).ok()).collect()
     }
 
     fn add_thread(&mut self, stat: Option<table::Stat>, schedstat: &str, io: &str) {

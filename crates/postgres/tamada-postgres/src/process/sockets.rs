@@ -1,14 +1,22 @@
 //! Finds the TCP connections whose local address the host has lost. The kernel keeps them open until they time out.
 
+use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::net::{IpAddr, UdpSocket};
 use std::path::PathBuf;
 
-/// Those of `open_files`, which are the targets of `/proc/PID/fd`, each with its former address.
-pub(crate) fn without_address(open_files: &[PathBuf]) -> Vec<(PathBuf, IpAddr)> {
+use tamada_process::activity::Activity;
+
+/// Those of `processes` that have such a connection, each with its former address.
+pub(crate) fn without_address(processes: Vec<Activity>) -> Vec<(Activity, IpAddr)> {
     let tables = ["/proc/thread-self/net/tcp", "/proc/thread-self/net/tcp6"].map(std::fs::read_to_string);
-    let sockets = tables.iter().flatten().flat_map(|table| table.lines()).filter_map(parse);
-    sockets.filter(|(file, ip)| open_files.contains(file) && is_lost(*ip)).collect()
+    let sockets: BTreeMap<_, _> = tables.iter().flatten().flat_map(|table| table.lines()).filter_map(parse).collect();
+    let with_lost_address = |process: Activity| {
+        let ip =
+            process.list_open_files().iter().filter_map(|file| sockets.get(file).copied()).find(|ip| is_lost(*ip))?;
+        Some((process, ip))
+    };
+    processes.into_iter().filter_map(with_lost_address).collect()
 }
 
 /// With `net.ipv4.ip_nonlocal_bind`, only the lookup of a route fails. Nothing is sent.

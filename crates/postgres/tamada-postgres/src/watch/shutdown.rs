@@ -87,16 +87,16 @@ impl Postgres {
     /// A connection whose local address the host has lost gets no confirmation and no startup packet, so its deadline is
     /// not awaited. The former leader removes a virtual IP while its clients try to reconnect.
     async fn terminate_cut_off_connections(&self, server: &[Activity]) {
-        // Neither the postmaster, nor a program such as the `archive_command`.
-        let children = || server.iter().filter(|process| process.parent == server[0].pid);
-        let files: Vec<PathBuf> = children().flat_map(|process| process.open_files.clone()).collect();
-        let lost = self.0.files.disk.samples.run(SAMPLE_TIMEOUT, move || sockets::without_address(&files)).await;
-        for (socket, ip) in lost.unwrap_or_default() {
-            for process in children().filter(|process| process.open_files.contains(&socket)) {
-                let kind = if process.is("walsender") { "walsender" } else { "process" };
-                tracing::warn!("terminating {kind} {}: this host no longer has the address {ip}", process.pid);
-                process.signal(Signal::TERM);
-            }
+        // Neither the postmaster, nor a program such as the `archive_command`. Before its startup packet, a backend has
+        // no title.
+        let children = server.iter().filter(|process| process.parent == server[0].pid);
+        let connected = children.filter(|process| process.is("walsender") || process.purpose().is_none());
+        let connected: Vec<Activity> = connected.cloned().collect();
+        let lost = self.0.files.disk.samples.run(SAMPLE_TIMEOUT, move || sockets::without_address(connected)).await;
+        for (process, ip) in lost.unwrap_or_default() {
+            let kind = if process.is("walsender") { "walsender" } else { "process" };
+            tracing::warn!("terminating {kind} {}: this host no longer has the address {ip}", process.pid);
+            process.signal(Signal::TERM);
         }
     }
 

@@ -5,11 +5,12 @@ use std::net::{IpAddr, Shutdown, TcpListener, TcpStream};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use rustix::process::Signal;
 use tamada_vip::{Connection, Connections};
 
 use super::owners::Owners;
 use super::{READER, SECTION, V4, V6, configure, configured_cluster, start, wait_until_served};
-use crate::cluster::{LIMIT, SHORT_TTL, TestCluster, Timing, clock, pg_bin, server_program, wait};
+use crate::cluster::{LIMIT, SHORT_TTL, TestCluster, Timing, clock, pg_bin, server_program, signal, wait};
 use crate::dcs::DcsKind;
 use crate::init::on_hosts;
 use crate::testbed::Testbed;
@@ -179,7 +180,6 @@ fn a_switchover_ends_the_connections_that_outlast_postgresql() {
 }
 
 #[test]
-#[ignore = "make test-all"]
 fn a_shutdown_does_not_wait_for_a_client_of_a_removed_address() {
     with_machines(|| {
         let timing = Timing { ttl: 30, loop_wait: 1, retry_timeout: 5 };
@@ -197,8 +197,7 @@ fn a_shutdown_does_not_wait_for_a_client_of_a_removed_address() {
         // As for HAProxy. The address can then be bound after its removal.
         let allow = || std::fs::write("/proc/sys/net/ipv4/ip_nonlocal_bind", "1");
         cluster.testbed.machine(0).run_blocking(allow).unwrap();
-        let agent = cluster.members[0].agent_pid().unwrap();
-        assert!(Command::new("kill").arg(agent.to_string()).status().unwrap().success());
+        signal(cluster.members[0].agent_pid().unwrap(), Signal::TERM);
         wait("the sessions have ended", || cluster.log(0).find("LOG:  shutting down"));
         let _half_open = cluster.client_machine().run_blocking(|| TcpStream::connect((V4, 5432))).unwrap();
         address("del");
