@@ -98,12 +98,12 @@ impl Postgres {
             self.0.jobs.copy_layout.set(Some(layout.clone()));
             let started = |group| self.0.markers.record_process_group(Marker::Copy, group);
             let (command, tablespaces) = (command(&targets), Vec::from_iter(layout.tablespaces.clone()));
-            let flushes = filler == CopyMethod::Tool && writeback::is_wanted(&command);
-            let flushing = writeback::keep_flushing(&self.0.files.disk.writeback, &targets.data_dir, &tablespaces);
+            let flushing =
+                writeback::beside(&command, &self.0.files.disk.writeback, targets.data_dir.clone(), tablespaces);
             let program = self.0.waits.run_tool(label, command, &handle.cancel, started);
             let exit = tokio::select! {
                 exit = self.with_inner_marker(&layout, program) => exit?,
-                never = flushing, if flushes => match never {},
+                never = flushing, if filler == CopyMethod::Tool => match never {},
                 // With `keep_data`, the size of the directory says nothing about the progress.
                 never = self.keep_measuring(), if filler == CopyMethod::Script => match never {},
             };

@@ -418,10 +418,10 @@ impl Postgres {
         user.errors.iter().for_each(|error| tracing::error!("{error}"));
         command.args(user.args);
         let started = |group| self.0.markers.record_process_group(Marker::Rewind, group);
-        let (flushes, data_dir) = (writeback::is_wanted(&command), self.data_dir());
+        let flushing = writeback::beside(&command, &self.0.files.disk.writeback, self.data_dir(), Vec::new());
         tokio::select! {
             output = self.0.waits.run_tool_collecting(command, &handle.cancel, started) => output,
-            never = writeback::keep_flushing(&self.0.files.disk.writeback, &data_dir, &[]), if flushes => match never {},
+            never = flushing => match never {},
         }
     }
 

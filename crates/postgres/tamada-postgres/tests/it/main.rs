@@ -44,3 +44,4 @@ mod template;
 mod tls;
 mod upgrade;
 mod wraparound;
+mod writeback;
