@@ -147,8 +147,7 @@ def versions(settings: Settings, scenarios: list[str], dcses: list[Dcs], trials:
     if "major-upgrade" in scenarios:
         needed["pgbouncer"] = "pgbouncer"
     if "real-size" in scenarios:
-        needed |= {"pgbackrest": settings.pgbackrest, "new-pgbouncer": settings.new_pgbouncer}
-        needed["driver-dir"] = settings.drivers and settings.drivers / "python/bin/python"
+        needed["pgbackrest"] = settings.pgbackrest
     if not set(scenarios).isdisjoint(plan.UPGRADES):
         needed["majors"] = settings.majors and settings.majors / "18/bin/postgres"
     if System.TAMADA in settings.systems:

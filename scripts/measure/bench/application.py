@@ -142,7 +142,7 @@ class Application:
         return sum(request.has_hung() for request in self._all())
 
     def acknowledged(self) -> set[int]:
-        return {number for number, request in self._requests.items() if request.has_succeeded()}
+        return {number for number, request in list(self._requests.items()) if request.has_succeeded()}
 
     def longest_gap(self, since: float) -> float:
         """The longest time without a success that ends after `since`."""

@@ -17,25 +17,25 @@ from contextlib import contextmanager, suppress
 from functools import partial
 
 import psycopg
+from psycopg.conninfo import make_conninfo
 
-from .bare_pair import (
-    CHECKPOINTS,
-    END_AUTOVACUUM,
-    HAS_REPLAYED,
-    PROBE_INTERVAL,
-    PROBE_TIMEOUT,
-    PROBES,
-    SHUT_DOWN,
-    STATE_OFFSET,
-)
 from .cluster import Member
-from .headline_cluster import DATA_DIR, TLS, HeadlineCluster, conninfo
+from .headline_cluster import DATA_DIR, TLS, HeadlineCluster
 from .init_cluster import INIT_TIMING
 from .managers import Manager
 from .model import BenchError
 from .network import INTERFACE, VIP, Process, as_user
 from .waiting import wait_for
 
+CHECKPOINTS = 4
+END_AUTOVACUUM = "select pg_terminate_backend(pid) from pg_stat_activity where backend_type = 'autovacuum worker'"
+HAS_REPLAYED = "select pg_last_wal_receive_lsn() - pg_last_wal_replay_lsn() < 2^20"
+# At a `ttl` of 3 s, a leader renews its lock between the HA cycles.
+RENEWAL_INTERVAL = 0.55
+# The probes of `fast_failover`.
+PROBE_INTERVAL, PROBE_TIMEOUT, PROBES = 0.15, 0.025, 8
+# The state in pg_control follows the system identifier and two version numbers.
+STATE_OFFSET, SHUT_DOWN = 16, 1
 # A host that is up refuses a connection there, without starting a process.
 CLOSED_PORT = 9
 ETH_P_ARP = 0x0806
@@ -61,7 +61,7 @@ class Server:
 
     def _login(self, user: str) -> str:
         """To the other server."""
-        return conninfo({"host": self._other.address, "user": user, "password": self._cluster.password(user)} | TLS)
+        return make_conninfo("", host=self._other.address, user=user, password=self._cluster.password(user), **TLS)
 
     def _command(self, program: str, *options: str) -> list[str]:
         command = as_user("postgres", [self._cluster.env.settings.pg_bin / program, "-D", DATA_DIR, *options])
@@ -81,11 +81,11 @@ class Server:
         if self._postmaster:
             self._postmaster.send_signal(signal.SIGHUP)
 
-    def wait_for_standby(self, *, is_wanted: bool) -> None:
+    def set_synchronous(self, *, is_wanted: bool) -> None:
         self.configure(synchronous_standby_names=f"ANY 1 ({self._other.name})" if is_wanted else "")
 
     def start(self, *, is_standby: bool = True) -> None:
-        self.wait_for_standby(is_wanted=False)
+        self.set_synchronous(is_wanted=False)
         if is_standby:
             (self._data / "standby.signal").touch()
             shutil.chown(self._data / "standby.signal", "postgres")
@@ -155,7 +155,7 @@ class BareScript(Manager):
         primary = cluster.hand_over()
         self._servers = {member.host: Server(cluster, member) for member in cluster.members}
         # How often the standby checks the primary's host, and how long it waits after the last answer.
-        self._interval, self._lease = INIT_TIMING.loop_wait, INIT_TIMING.ttl
+        self._interval, self._lease = RENEWAL_INTERVAL, INIT_TIMING.ttl
         self._console = cluster.console()
         leader, standby = self._pair(primary)
         for server in (leader, standby):
@@ -163,7 +163,7 @@ class BareScript(Manager):
             server.log_in()
             server.query("select pg_drop_replication_slot(slot_name) from pg_replication_slots")
         leader.take_address()
-        leader.wait_for_standby(is_wanted=True)
+        leader.set_synchronous(is_wanted=True)
 
     def _pair(self, first: Member) -> tuple[Server, Server]:
         return self._servers[first.host], self._servers[self.cluster.other(first).host]
@@ -174,7 +174,7 @@ class BareScript(Manager):
         former.rewind()
         former.start()
         _poll("it streams", lambda: leader.query("select state = 'streaming' from pg_stat_replication"))
-        leader.wait_for_standby(is_wanted=True)
+        leader.set_synchronous(is_wanted=True)
         former.log_in()
 
     def could_promote(self, standby: Member) -> bool:
@@ -182,7 +182,7 @@ class BareScript(Manager):
 
     def switch_over(self, primary: Member, *, is_pooled: bool) -> None:
         former, leader = self._pair(primary)
-        leader.wait_for_standby(is_wanted=True)
+        leader.set_synchronous(is_wanted=True)
         for _ in range(CHECKPOINTS):
             former.query("checkpoint")
             _poll("the standby has replayed", lambda: leader.query(HAS_REPLAYED))
@@ -204,6 +204,8 @@ class BareScript(Manager):
             if is_pooled:
                 self._console.execute("RESUME")
             former.host.run(["ip", "address", "delete", f"{VIP}/24", "dev", INTERFACE])
+            # The postmaster would wait a minute for the startup packet of such a connection.
+            former.host.run(["ss", "--kill", "--tcp", "src", VIP])
             started.result()
         _poll("it streams", lambda: leader.query("select state = 'streaming' from pg_stat_replication"))
         former.log_in()

@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 
-from .bare_pair import CHECKPOINTS, END_AUTOVACUUM, stop_agents
+from .bare_script import CHECKPOINTS, END_AUTOVACUUM
 from .cluster import Member
 from .init_cluster import InitCluster
 from .model import BenchError
@@ -23,6 +23,17 @@ MAX_JOBS = 4
 QUIET = "-c ssl=off -c synchronous_standby_names= -c max_worker_processes=0 -c jit=off -c shared_buffers=128MB"
 NEW_OPTIONS = f"{QUIET} -c wal_recycle=off -c max_wal_size=128MB"
 OUTPUT = "pg_upgrade_output.d"
+
+
+def stop_agents(cluster: InitCluster) -> None:
+    """An agent leaves its server running if it stops in pause."""
+    primary = cluster.wait_for_primary()
+    cluster.app.run(cluster.ctl_command("pause", "--wait"))
+    for member in (primary, *cluster.replicas(primary)):
+        assert member.agent
+        member.agent.terminate()
+        member.agent.wait(60)
+        member.agent = None
 
 
 class BareUpgrade:

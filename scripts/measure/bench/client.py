@@ -52,8 +52,6 @@ class Writer:
         self._thread = threading.Thread(target=self._run, daemon=True)
         self.refused_connections = 0
         self.failed_transactions = 0
-        # The address of the last commit, and the time of the first one there.
-        self.server, self.server_since = "", 0.0
 
     def __enter__(self) -> Self:
         self._thread.start()
@@ -84,17 +82,9 @@ class Writer:
         spans = zip(self._commits, self._commits[2:], strict=False)
         return max(later - earlier for earlier, later in spans if later >= since)
 
-    def last_commit(self) -> float:
-        return self._commits[-1]
-
     def commits_around(self, moment: float) -> tuple[float, float]:
         """The times of the last commit before `moment` and of the next one."""
         return next((earlier, later) for earlier, later in pairwise(self._commits) if later >= moment)
-
-    def change_of_server(self) -> tuple[float, float]:
-        """The times of the last commit but one on the former server, and of the first on the present one."""
-        first = self._commits.index(self.server_since)
-        return self._commits[first - 2], self._commits[first]
 
     def lost_commits(self, cluster: Cluster, primary: Member | None = None) -> int:
         """The acknowledged rows that the primary does not have."""
@@ -141,8 +131,6 @@ class Writer:
                 return
             self._commits.append(time.monotonic())
             self._acknowledged.add(number)
-            if self.server != connection.host.decode():
-                self.server, self.server_since = connection.host.decode(), self._commits[-1]
             time.sleep(self._interval)
 
     def _log(self, connection: PGconn) -> None:

@@ -75,20 +75,21 @@ def _serve(env: Environment, host: Host, name: str, command: Command) -> Process
     return host.spawn(name, as_user(env.settings.user, command))
 
 
+def _serve_etcd(env: Environment, host: Host, *options: str) -> Process:
+    url = f"http://{host.address}:{ETCD_PORT}"
+    addresses = [f"--listen-client-urls={url}", f"--advertise-client-urls={url}"]
+    return _serve(env, host, "etcd", ["etcd", f"--data-dir={host.name}-etcd", *addresses, *options])
+
+
 def start_etcd_node(env: Environment, host: Host, nodes: Sequence[Host]) -> None:
     """Starts one node of a cluster, also again. It answers once a majority runs."""
-    url, peer_urls = f"http://{host.address}:{ETCD_PORT}", {n: f"http://{n.address}:{ETCD_PORT + 1}" for n in nodes}
-    options = [f"--name={host.name}", f"--data-dir={host.name}-etcd"]
-    options += [f"--listen-client-urls={url}", f"--advertise-client-urls={url}"]
-    options += [f"--listen-peer-urls={peer_urls[host]}", f"--initial-advertise-peer-urls={peer_urls[host]}"]
-    options += ["--initial-cluster=" + ",".join(f"{node.name}={peer}" for node, peer in peer_urls.items())]
-    _serve(env, host, "etcd", ["etcd", *options])
+    urls = {node: f"http://{node.address}:{ETCD_PORT + 1}" for node in nodes}
+    own = [f"--name={host.name}", f"--listen-peer-urls={urls[host]}", f"--initial-advertise-peer-urls={urls[host]}"]
+    _serve_etcd(env, host, *own, "--initial-cluster=" + ",".join(f"{node.name}={url}" for node, url in urls.items()))
 
 
 def start_etcd(env: Environment, host: Host, *options: str) -> Process:
-    url = f"http://{host.address}:{ETCD_PORT}"
-    addresses = [f"--listen-client-urls={url}", f"--advertise-client-urls={url}"]
-    etcd = _serve(env, host, "etcd", ["etcd", f"--data-dir={host.name}-etcd", *addresses, *options])
+    etcd = _serve_etcd(env, host, *options)
     wait_for("etcd is ready", lambda: request(host, host.address, ETCD_PORT, "/health")[0] == 200)
     return etcd
 

@@ -1,6 +1,5 @@
 """The results of the scenario `drivers`: a table with a column for each driver, and its targets."""
 
-import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from itertools import product
@@ -58,11 +57,6 @@ class Cell:
         gap = max(run["gap_s"] if run["recovered"] else inf for run in runs)
         return cls(gap, *(int(max(run[name] for run in runs)) for name in ("errors", "hung", "lost")))
 
-    @classmethod
-    def parse(cls, text: str) -> Self:
-        figures = {word: number for number, word in re.findall(r"([\d.]+) (\w+)", text)}
-        return cls(float(figures.get("s", inf)), *(int(figures.get(word, 0)) for word in ("failed", "hung", "lost")))
-
     def __str__(self) -> str:
         counts = [(self.errors, "{} failed"), (self.hung, "**{} hung**"), (self.lost, "**{} lost**")]
         return ", ".join([_seconds(self.gap), *(text.format(count) for count, text in counts if count)])
@@ -99,7 +93,7 @@ def _measured(samples: Sequence[Sample]) -> Iterator[tuple[Event, Route, Driver,
 
 
 def _is_resettable(route: Route, driver: Driver) -> bool:
-    """Django connects for each request, and the next owner of the address can miss a connection that was just opened."""
+    """Django connects for each request, and the next owner of the address misses one of the last milliseconds."""
     return (route, driver) != (Route.VIP, Driver.DJANGO)
 
 

@@ -12,6 +12,7 @@ from pathlib import Path
 from urllib.parse import urlencode
 
 import psycopg
+from psycopg.conninfo import make_conninfo
 
 from . import application, tables
 from .cluster import POSTGRES_PORT, SCOPE, Member
@@ -35,15 +36,12 @@ TLS = {
     "sslkey": "/etc/tamada/host.key",
 }
 ADMIN = {"user": "admin", "password": "bench"}
+SESSION_LIMITS = "connect_timeout=10 options=-cstatement_timeout=120s"
 SCHEMA = """create user {user} password '{password}'; create table probe (number bigint);
     create function write_now(number int, seconds int) returns void language sql
       as 'insert into requests values (number)';
     grant all on all tables in schema public to {user}""".format(**LOGIN)
 IS_SYNCHRONOUS = "select 1 from pg_stat_replication where state = 'streaming' and sync_state = 'quorum'"
-
-
-def conninfo(options: dict[str, str]) -> str:
-    return " ".join(f"{name}={value}" for name, value in options.items())
 
 
 class HeadlineCluster(InstalledCluster):
@@ -58,11 +56,15 @@ class HeadlineCluster(InstalledCluster):
             host.limit_rate(LINK_RATE)
         self.install([f"--vip={VIP}/24"])
         self._tls_options = {"sslmode": "verify-full", "sslrootcert": str(self.ca_certificate())}
-        self.login = conninfo(LOGIN | self._tls_options)
+        self.login = make_conninfo("", **LOGIN, **self._tls_options)
         primary = self.wait_for_quorum()
+        # The hosts share one disk. Filling it at full speed can delay the store's writes for longer than `ttl`.
+        self.ctl("pause", "--wait", "--strict")
         for statements in (*tables.creations(SIZE_GIB), application.SCHEMA, SCHEMA):
             self.sql(primary, statements)
         self.sql(primary, "create user {user} superuser password '{password}'; analyze".format(**ADMIN))
+        os.sync()
+        self.ctl("resume", "--wait", "--strict")
         self.ctl("edit-config", "--force", *(f"--pg={name}={value}" for name, value in tables.PARAMETERS.items()))
         repository = env.network.directory / "repository"
         repository.mkdir()
@@ -89,7 +91,7 @@ class HeadlineCluster(InstalledCluster):
         """A superuser's, from the member's own host."""
         with member.host.entered():
             options = {"host": member.host.address, "dbname": "postgres"} | ADMIN | self._tls_options
-            return psycopg.connect(conninfo(options), autocommit=True)
+            return psycopg.connect(make_conninfo(SESSION_LIMITS, **options), autocommit=True)
 
     def vip_owner(self) -> Member | None:
         """`None` unless exactly one member has the address."""
@@ -110,7 +112,7 @@ class HeadlineCluster(InstalledCluster):
         user, password = re.findall(r'"(\w+_console)" "(\w+)"', users)[0]
         options = {"host": "127.0.0.1", "port": str(POOLER_PORT), "dbname": "pgbouncer"}
         with self.pooler.entered():
-            login = conninfo(options | {"user": user, "password": password})
+            login = make_conninfo("", user=user, password=password, **options)
             return psycopg.connect(login, autocommit=True, prepare_threshold=None)
 
     def hand_over(self) -> Member:

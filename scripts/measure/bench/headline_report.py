@@ -1,62 +1,64 @@
 """The results of the scenario `headline`: Tamada, Patroni and the floor in each row, and the targets."""
 
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
-from statistics import median
+from collections.abc import Sequence
+from dataclasses import replace
 
 from .init_cluster import INIT_TIMING
-from .model import Sample, System
-from .report import Table, quantity, values
+from .model import Sample, Settings, System
+from .report import Table, figure, limit, quantity, values, verdict
+from .rows import ZERO, Row, Target
+from .scenarios.headline import PREFIX, runs
 
+SECTION = "headline"
 HEADER = "| | Tamada | Patroni | Floor | Limit | |\n|---|---|---|---|---|---|\n"
 
+LOST_HOST = Row("**Lost host**: write gap", "lost-host", "gap_s", "s", Target(INIT_TIMING.ttl + 0.3))
+FAST_FAILOVER = Row("**With `fast_failover`**: write gap", "fast-failover", "gap_s", "s")
+SWITCHOVER = Row("**Switchover** with 500 connections: write gap", "switchover", "gap_s", "s", Target(None, share=1.2))
+POOLER = Row("**Through the pooler**: longest pause of any client", "pooler", "gap_s", "s", Target(None, share=1.5))
+RETURN = Row("**From a lost host's boot** until it is a synchronous standby", "lost-host", "return_s", "s")
+MEMORY = Row("**Idle**: memory on all three hosts", "idle", "pss_mib", "MiB", Target(None), other_case="idle-baseline")
 
-@dataclass(frozen=True)
-class Row:
-    title: str
-    event: str
-    metric: str
-    unit: str = "s"
-    summarize: Callable[[Sequence[float]], float] = median
-    # The target is the larger of this, and `share` times the figure of the event `compared`.
-    limit: float | None = None
-    share: float = 1
-    compared: str = ""
-
-    def figure(self, samples: Sequence[Sample], event: str, system: System = System.TAMADA) -> float | None:
-        measured = values(samples, f"headline-{event}", self.metric, system)
-        return self.summarize(measured) if measured else None
-
-
+# A case is an event. Without `other_case`, a target compares with the floor.
 ROWS = [
-    Row("**Lost host**: write gap", "lost-host", "gap_s", limit=INIT_TIMING.ttl + 0.3),
-    Row("requests that hung, in all", "lost-host", "hung", "", sum, 0),
-    Row("**With `fast_failover`**: write gap", "fast-failover", "gap_s"),
-    Row("the longest", "fast-failover", "gap_s", "s", max, 1, 1.2, "fast-failover-floor"),
-    Row("requests that hung, in all", "fast-failover", "hung", "", sum, 0),
-    Row(
-        "**Switchover** with 500 connections: write gap", "switchover", "gap_s", share=1.2, compared="switchover-floor"
-    ),
-    Row("**Through the pooler**: longest pause of any client", "pooler", "gap_s", share=1.5, compared="pooler-floor"),
-    Row("errors, in all", "pooler", "errors", "", sum, 0),
-    Row("**From a lost host's boot** until it is a synchronous standby", "lost-host", "return_s"),
-    Row("with 2 GiB in `pg_wal`", "return", "return_s", share=1.2, compared="return-floor"),
-    Row("the same, after ten failovers", "return-later", "return_s", compared="return"),
-    Row("**Idle**, on all three hosts: memory", "idle", "pss_mib", "MiB", compared="idle-baseline"),
-    Row("CPU time", "idle", "cpu_ms_per_s", "ms/s", compared="idle-baseline"),
+    LOST_HOST,
+    Row("requests that hung, in all", "lost-host", "hung", "", ZERO, summarize=sum),
+    FAST_FAILOVER,
+    replace(FAST_FAILOVER, title="the longest", target=Target(1, or_share=1.2), summarize=max),
+    Row("requests that hung, in all", "fast-failover", "hung", "", ZERO, summarize=sum),
+    SWITCHOVER,
+    POOLER,
+    Row("errors, in all", "pooler", "errors", "", ZERO, summarize=sum),
+    RETURN,
+    Row("with 2 GiB in `pg_wal`", "return", "return_s", "s", Target(None, share=1.2)),
+    Row("the same, after ten failovers", "return-later", "return_s", "s", Target(None), other_case="return"),
+    MEMORY,
+    replace(MEMORY, title="CPU time", metric="cpu_ms_per_s", unit="ms/s"),
 ]
+# The README and the guide repeat these, and the chart draws them.
+MAIN_TITLES = [row.title for row in (LOST_HOST, FAST_FAILOVER, SWITCHOVER, POOLER, RETURN, MEMORY)]
 
 
-def _cells(row: Row, samples: Sequence[Sample]) -> list[str]:
-    ours, compared = row.figure(samples, row.event), row.figure(samples, row.compared)
-    limits = [limit for limit in (row.limit, compared and row.share * compared) if limit is not None]
-    limit = max(limits) if limits and ours is not None else None
-    figures = [ours, row.figure(samples, row.event, System.PEER), row.figure(samples, f"{row.event}-floor"), limit]
-    verdict = ""
-    if ours is not None and limit is not None:
-        verdict = f"**missed** by {quantity(ours - limit, row.unit)}" if ours > limit else "met"
-    return [row.title, *("" if figure is None else quantity(figure, row.unit) for figure in figures), verdict]
+def _cells(row: Row, samples: Sequence[Sample], settings: Settings) -> list[str]:
+    def measured(case: str, system: System = System.TAMADA) -> list[float]:
+        return values(samples, PREFIX + case, row.metric, system)
+
+    ours, peers, floor = (measured(row.case), measured(row.case, System.PEER), measured(f"{row.case}-floor"))
+    compared = measured(row.other_case) if row.other_case else floor
+    expected, allowed = (runs(row.case, System.TAMADA, settings), limit(row, compared) if ours else None)
+    return [
+        row.title,
+        figure(row, ours, expected),
+        figure(row, peers, runs(row.case, System.PEER, settings)),
+        figure(row, floor, expected),
+        "" if allowed is None else quantity(allowed, row.unit),
+        verdict(row, ours, compared, expected),
+    ]
 
 
-def table(samples: Sequence[Sample]) -> Table:
-    return [_cells(row, samples) for row in ROWS]
+def table(samples: Sequence[Sample], settings: Settings) -> Table:
+    return [_cells(row, samples, settings) for row in ROWS]
+
+
+def main_rows(table: Table) -> Table:
+    return [cells for cells in table if cells[0] in MAIN_TITLES]

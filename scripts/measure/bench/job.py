@@ -3,9 +3,10 @@
 import json
 import os
 import pwd
+import shutil
 import socket
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from .model import Sample, Settings
@@ -28,6 +29,11 @@ class Environment:
             file.write(text)
             os.fchown(file.fileno(), pwd.getpwnam(self.settings.user).pw_uid, -1)
         return path
+
+    def with_baseline(self) -> "Environment":
+        """The same with the earlier binary, under the name that its commands need."""
+        binary = Path(shutil.copy(str(self.settings.baseline), self.network.directory / "tamada"))
+        return replace(self, settings=replace(self.settings, tamada=binary))
 
     def write_yaml(self, name: str, content: object) -> Path:
         # JSON is a subset of YAML.

@@ -4,7 +4,7 @@ import re
 from collections.abc import Mapping
 from pathlib import Path
 
-from . import chart, driver_report, headline
+from . import chart, headline_report
 from .model import BenchError
 from .report import Table, is_incomplete, lines
 
@@ -24,14 +24,11 @@ class Page:
     def table(self, section: str) -> Table:
         return list(map(_split, self._find(section)["rows"].splitlines()))
 
-    def replace(self, section: str, table: Table) -> None:
-        found = self._find(section)
-        self._text = self._text[: found.start("rows")] + lines(table) + self._text[found.end("rows") :]
-
     def update(self, section: str, measured: Table) -> None:
-        header = _split(self._find(section)["header"])
-        fitted = [list(map(_without_label, cells, header)) for cells in measured]
-        self.replace(section, _merged(fitted, self.table(section)))
+        found = self._find(section)
+        fitted = [list(map(_without_label, cells, _split(found["header"]))) for cells in measured]
+        rows = lines(_merged(fitted, self.table(section)))
+        self._text = self._text[: found.start("rows")] + rows + self._text[found.end("rows") :]
 
     def write(self) -> None:
         self._path.write_text(self._text)
@@ -45,11 +42,10 @@ def publish(docs: Path, tables: Mapping[str, Table]) -> None:
     readme = Page(docs.parent / "README.md")
     for section, table in tables.items():
         reference.update(section, table)
-    drivers = reference.table(driver_report.SECTION)
-    guide.replace("expected", headline.guide(drivers))
-    readme.replace("headline", headline.readme(drivers))
-    if svg := chart.svg({panel.section: reference.table(panel.section) for panel in chart.PANELS}):
-        (docs / "benchmark.svg").write_text(svg)
+    main_rows = headline_report.main_rows(reference.table(headline_report.SECTION))
+    for page in (guide, readme):
+        page.update(headline_report.SECTION, main_rows)
+    (docs / "benchmark.svg").write_text(chart.svg(main_rows))
     for page in (reference, guide, readme):
         page.write()
 

@@ -5,7 +5,6 @@ from collections.abc import Sequence
 
 from .model import Sample, Settings, System
 from .rows import SECTIONS, ZERO, Row
-from .scenarios import leader_changes
 
 # Each row has a title and figures, usually Tamada's and the other. What was not measured is empty.
 Table = list[list[str]]
@@ -28,32 +27,38 @@ def _target(row: Row) -> str:
     if target == ZERO:
         return "0"
     if target.limit is not None:
-        limit = quantity(target.limit, row.unit)
+        text = quantity(target.limit, row.unit)
     else:
-        limit = "the other" if target.share == 1 else f"{target.share:g} × the other"
+        text = "the other" if target.share == 1 else f"{target.share:g} × the other"
     if target.or_share:
-        limit += f", or {target.or_share:g} × the other"
+        text += f", or {target.or_share:g} × the other"
     if target.or_margin:
-        limit += f", or the other + {quantity(target.or_margin, row.unit)}"
-    return f"{'≥' if target.is_minimum else '≤'} {limit}"
+        text += f", or the other + {quantity(target.or_margin, row.unit)}"
+    return f"{'≥' if target.is_minimum else '≤'} {text}"
 
 
-def _verdict(row: Row, ours: list[float], others: list[float], expected: int) -> str:
+def limit(row: Row, others: list[float]) -> float | None:
+    """The figure that just meets the row's target."""
+    target, other = row.target, row.summarize(others) if others else None
+    if target is None or other is None:
+        return target.limit if target else None
+    if target.limit is None:
+        return target.share * other
+    return max(target.limit, target.or_share * other, other + target.or_margin if target.or_margin else 0)
+
+
+def verdict(row: Row, ours: list[float], others: list[float], expected: int) -> str:
     if row.target is None or not ours:
         return ""
-    limit = row.target.limit
-    if len(ours) < expected or ((limit is None or others) and len(others) < expected):
+    allowed = limit(row, others)
+    if allowed is None or len(ours) < expected or 0 < len(others) < expected:
         return "incomplete"
-    if limit is not None and row.target.or_share and others:
-        limit = max(limit, row.target.or_share * row.summarize(others))
-    if limit is not None and row.target.or_margin and others:
-        limit = max(limit, row.summarize(others) + row.target.or_margin)
-    excess = row.summarize(ours) - (row.summarize(others) * row.target.share if limit is None else limit)
+    excess = row.summarize(ours) - allowed
     shortfall = -excess if row.target.is_minimum else excess
     return f"**missed** by {quantity(shortfall, row.unit)}" if shortfall > 0 else "met"
 
 
-def _figure(row: Row, values: list[float], expected: int) -> str:
+def figure(row: Row, values: list[float], expected: int) -> str:
     if not values:
         return ""
     return quantity(row.summarize(values), row.unit) + (
@@ -61,15 +66,13 @@ def _figure(row: Row, values: list[float], expected: int) -> str:
     )
 
 
-def is_incomplete(figure: str) -> bool:
-    return re.search(r"\(\d+ of \d+ runs\)", figure) is not None
+def is_incomplete(cell: str) -> bool:
+    return re.search(r"\(\d+ of \d+ runs\)", cell) is not None
 
 
 def _expected_samples(row: Row, settings: Settings) -> int:
     if row.case.startswith(("false-failovers", "false-alarms", "saturated", "dcs-outage", "real-size", "endurance")):
         return 1
-    if row.case.startswith("at-size"):
-        return leader_changes.RUNS
     if row.case.startswith("fast-failover"):
         return settings.failovers
     return settings.switchovers if row.case.startswith("pgbouncer") else settings.runs
@@ -81,8 +84,8 @@ def _cells(row: Row, samples: Sequence[Sample], settings: Settings) -> list[str]
     expected = _expected_samples(row, settings)
     if not ours and (row.other_case or not (others and row.other)):
         return [row.title, "", "", "", ""]
-    other = f"{_figure(row, others, expected)} ({row.other})" if others and row.other else ""
-    return [row.title, _figure(row, ours, expected), other, _target(row), _verdict(row, ours, others, expected)]
+    other = f"{figure(row, others, expected)} ({row.other})" if others and row.other else ""
+    return [row.title, figure(row, ours, expected), other, _target(row), verdict(row, ours, others, expected)]
 
 
 def tables(samples: Sequence[Sample], settings: Settings) -> dict[str, Table]:

@@ -1,4 +1,4 @@
-"""Keeps results.json, results.md and chart.svg up to date after every sample, so that an aborted run leaves its results."""
+"""Keeps results.json and results.md up to date after every sample, so that an aborted run leaves its results."""
 
 import json
 import os
@@ -7,7 +7,7 @@ import threading
 from dataclasses import asdict
 from pathlib import Path
 
-from . import chart, driver_report, headline_report, report
+from . import driver_report, headline_report, report
 from .model import Sample, Settings
 from .publish import publish
 
@@ -43,18 +43,16 @@ class Results:
             verdicts = [f"\n**Failed**: {text}\n" for text in self.violations()]
             verdicts += [f"\n**Missed**: {text}\n" for text in driver_report.missed_times(self._samples)]
             sections.insert(0, f"## {driver_report.SECTION}\n\n{driver_report.HEADER}{rows}{''.join(verdicts)}")
-        if rows := report.lines(headline_report.table(self._samples)):
-            sections.insert(0, f"## headline\n\n{headline_report.HEADER}{rows}")
+        if rows := report.lines(headline_report.table(self._samples, self._settings)):
+            sections.insert(0, f"## {headline_report.SECTION}\n\n{headline_report.HEADER}{rows}")
         return "\n".join(sections) + failures
 
     def publish(self, docs: Path) -> None:
         samples = self._samples
         tables = report.tables(samples, self._settings) | {driver_report.SECTION: driver_report.table(samples)}
-        publish(docs, tables)
+        publish(docs, tables | {headline_report.SECTION: headline_report.table(samples, self._settings)})
 
     def _save(self) -> None:
         content = self._header | {"samples": [asdict(sample) for sample in self._samples], "failures": self.failures}
         (self.directory / "results.json").write_text(json.dumps(content, indent=2, default=str) + "\n")
         (self.directory / "results.md").write_text(self.markdown())
-        if svg := chart.svg(report.tables(self._samples, self._settings)):
-            (self.directory / "chart.svg").write_text(svg)

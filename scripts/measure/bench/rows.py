@@ -260,19 +260,6 @@ REAL_SIZE = [
 ]
 
 
-def _with_floor(title: str, name: str, metric: str, target: Target) -> Row:
-    return Row(title, f"at-size-{name}", metric, "s", target, "floor", other_case=f"at-size-{name}-floor")
-
-
-LEADER_CHANGES = [
-    _with_floor("**Switchover**: longest write gap", "switchover", "gap_s", Target(0.6, or_share=1.2)),
-    _with_floor("until the throughput is back at 90 %", "switchover", "recovery_s", Target(3)),
-    _with_floor("**Through the pooler**: longest pause of any client", "pooler", "gap_s", Target(0.8)),
-    Row("errors, in all", "at-size-pooler", "errors", "", ZERO, "floor", sum, "at-size-pooler-floor"),
-    _with_floor("**Lost host**, with `fast_failover`: write gap", "lost-host", "gap_s", Target(1)),
-]
-
-
 def _flat(title: str, metric: str, unit: str = "") -> Row:
     return Row(title, "endurance-late", metric, unit, None, "early in the run", other_case="endurance-early")
 
@@ -336,7 +323,6 @@ SECTIONS = {
     "stalls": STALLS,
     "major-upgrade": MAJOR_UPGRADE,
     "real-size": REAL_SIZE,
-    "leader-changes": LEADER_CHANGES,
     "endurance": ENDURANCE,
     "commit-latency": [_latency("`pgbench -c 1`: latency", "ms_1"), _latency("`pgbench -c 4`: latency", "ms_4")],
 }

@@ -13,7 +13,6 @@ PARAMETERS = {"max_connections": CONNECTIONS + 50, "shared_buffers": "1GB"}
 CREATE = """create table t{number} (id int primary key, updates int default 0, filler text default repeat('x', 400))
     with (fillfactor = 10); copy t{number} (id) from program 'seq {rows}' with (freeze);"""
 DIRTY_PAGES = "update t1 set updates = updates + 1"
-UPDATE = "update t{} set updates = updates + 1 where id = 1"
 CLIENTS = "select count(*) from pg_stat_activity where application_name = 'pgbench'"
 
 
@@ -35,5 +34,5 @@ def parameter_edits() -> dict[str, str]:
 
 
 def pgbench_options(env: Environment) -> list[str]:
-    script = f"\\set n random(0, {TABLES - 1})\n{UPDATE.format(':n')}"
+    script = f"\\set n random(0, {TABLES - 1})\nupdate t:n set updates = updates + 1 where id = 1"
     return [f"--file={env.write('update.sql', script)}", f"--rate={UPDATES_PER_SECOND}"]

@@ -1,9 +1,6 @@
 """What the configuration of `tamada init` costs: an idle agent's CPU time, and the latency of a synchronous commit."""
 
-import shutil
 from collections.abc import Iterator, Sequence
-from dataclasses import replace
-from pathlib import Path
 from statistics import mean
 
 from .. import pgbench
@@ -34,8 +31,7 @@ def idle_agent(cases: Sequence[str], system: System, env: Environment) -> Iterat
 
 def idle_baseline(env: Environment) -> Iterator[Sample]:
     """The same for another binary, with the files that its own `tamada init` writes."""
-    binary = Path(shutil.copy(str(env.settings.baseline), env.network.directory / "tamada"))
-    yield from idle_agent(["idle-baseline"], System.TAMADA, replace(env, settings=replace(env.settings, tamada=binary)))
+    return idle_agent(["idle-baseline"], System.TAMADA, env.with_baseline())
 
 
 def commit_latency(env: Environment) -> Iterator[Sample]:

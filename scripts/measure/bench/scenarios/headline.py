@@ -7,11 +7,9 @@ import os
 import time
 from collections.abc import Callable, Collection, Iterator
 from contextlib import ExitStack, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import partial
 from itertools import cycle, islice
-from pathlib import Path
-from shutil import copy
 
 import psycopg
 
@@ -26,12 +24,13 @@ from ..init_cluster import INIT_TIMING
 from ..installed_cluster import POOLER_PORT
 from ..job import Environment, Job
 from ..managers import Manager, Patroni, Tamada
-from ..model import BenchError, Sample, System
+from ..model import BenchError, Sample, Settings, System
 from ..network import VIP, Host
 from ..pgbench import Load
 from ..waiting import random_phase, wait_for
 from .resources import idle_usage
 
+PREFIX = "headline-"
 SWITCHOVERS = 5
 KEPT_WAL_MIB, SEGMENT_MIB = 2048, 16
 # Between the first returns and those that they are compared with.
@@ -190,37 +189,49 @@ class Events:
             yield values
 
 
-def _events(manage: type[Manager], env: Environment) -> Iterator[tuple[str, Iterator[Values]]]:
-    cluster, runs = HeadlineCluster(env), env.settings.runs
+def runs(event: str, system: System, settings: Settings) -> int:
+    """The floor has as many as Tamada."""
+    switchovers = max(settings.runs, SWITCHOVERS)
+    ours = {
+        "switchover": switchovers,
+        "pooler": switchovers,
+        "lost-host": 2 * settings.runs,
+        "fast-failover": settings.failovers,
+        "return-between": FAILOVERS - settings.runs,
+    }
+    return ours.get(event, settings.runs) if system is System.TAMADA else settings.runs
+
+
+def _events(manage: type[Manager], env: Environment) -> Iterator[tuple[str, Callable[[int], Iterator[Values]]]]:
+    cluster = HeadlineCluster(env)
     events = Events(cluster, manage(cluster))
     if manage is not BareScript:
-        yield "idle", events.idle(runs)
-    switchovers, lost_hosts = (runs, runs) if manage is Patroni else (max(runs, SWITCHOVERS), 2 * runs)
-    yield "switchover", events.switchovers(switchovers)
-    yield "pooler", events.pooled_switchovers(switchovers)
-    yield "lost-host", events.lost_hosts(lost_hosts)
+        yield "idle", events.idle
+    yield "switchover", events.switchovers
+    yield "pooler", events.pooled_switchovers
+    yield "lost-host", events.lost_hosts
     if manage is not Patroni:
         with events.manager.fast_failover():
-            yield "fast-failover", events.lost_hosts(env.settings.failovers)
+            yield "fast-failover", events.lost_hosts
     events.keep_wal()
-    yield "return", events.returns(runs)
+    yield "return", events.returns
     if manage is Tamada:
-        yield "return-between", events.returns(FAILOVERS - runs)
-        yield "return-later", events.returns(runs)
+        yield "return-between", events.returns
+        yield "return-later", events.returns
 
 
 def _measure(manage: type[Manager], env: Environment) -> Iterator[Sample]:
     system, suffix = System.PEER if manage is Patroni else System.TAMADA, "-floor" if manage is BareScript else ""
-    for event, runs in _events(manage, env):
-        yield from (Sample(f"headline-{event}{suffix}", system, values) for values in runs)
+    for event, repeat in _events(manage, env):
+        for values in repeat(runs(event, system, env.settings)):
+            yield Sample(PREFIX + event + suffix, system, values)
 
 
 def _baseline(env: Environment) -> Iterator[Sample]:
     """The idle figures of another binary, on the cluster that it sets up itself."""
-    binary = Path(copy(str(env.settings.baseline), env.network.directory / "tamada"))
-    cluster = HeadlineCluster(replace(env, settings=replace(env.settings, tamada=binary)))
+    cluster = HeadlineCluster(env.with_baseline())
     for values in Events(cluster, Tamada(cluster)).idle(env.settings.runs):
-        yield Sample("headline-idle-baseline", System.TAMADA, values)
+        yield Sample(f"{PREFIX}idle-baseline", System.TAMADA, values)
 
 
 def jobs(systems: Collection[System], *, has_baseline: bool) -> list[Job]:

@@ -25,7 +25,6 @@ from ..pgbench import Load
 from ..tables import CLIENTS, CONNECTIONS, DIRTY_PAGES, TABLES, pgbench_options
 from ..waiting import wait_for
 from .false_failovers import primary_identity
-from .leader_changes import LeaderChanges
 from .major_upgrade import NEW, OLD
 
 # Two members, a rewritten table, the WAL and the backups; and what is left for others.
@@ -161,15 +160,6 @@ class LifeCycle:
         self._writers[-1].wait_for_commits()
         primary.host.connect()
 
-    def compare_with_floors(self) -> Iterator[Sample]:
-        if self._load:
-            self._load.kill()
-        changes = LeaderChanges(self.cluster, self.switch_over, self.rejoin)
-        # These come first, so that the standby of every run has just been rewound, and has an equally warm cache.
-        yield from changes.lost_hosts()
-        yield from changes.switchovers()
-        yield from changes.pooled_switchovers()
-
     def set_up_backups(self) -> None:
         repository = self.cluster.env.network.directory / "repository"
         repository.mkdir()
@@ -231,7 +221,6 @@ def life_cycle(env: Environment) -> Iterator[Sample]:
     yield run.step("rewind", partial(run.rejoin, lost), prepare=run.rewrite_table)
     if "pg_rewind exit code=0" not in lost.host.log_file("agent").read_text(errors="replace"):
         run.problems.append(f"rewind: {lost.host.name} has rejoined without pg_rewind")
-    yield from run.compare_with_floors()
     yield run.step("backup", run.set_up_backups, timeline=run.next_timeline())
     yield run.recover()
     run.wait_for_backups(2)
