@@ -296,15 +296,16 @@ mod tests {
     }
 
     #[test]
-    fn the_markers_of_format_4_are_found() {
+    fn the_recorded_markers_are_found() {
         for (directory, marker) in [
-            ("agent", Marker::UnfinishedRestore),
-            ("agent", Marker::RestoredRoles),
-            ("agent", Marker::BaseConf),
-            ("operations", Marker::SetAside),
-            ("operations", Marker::ChecksumFailures),
+            ("format-4/agent", Marker::UnfinishedRestore),
+            ("format-4/agent", Marker::RestoredRoles),
+            ("format-4/agent", Marker::BaseConf),
+            ("format-4/operations", Marker::SetAside),
+            ("format-4/operations", Marker::ChecksumFailures),
+            ("format-5/agent", Marker::LeaderSeen),
         ] {
-            let home = crate::testing::fixture("format-4").join(directory);
+            let home = crate::testing::fixture(directory);
             assert!(Markers::new(&home.join("data"), &home.join("pgpass")).read(marker).is_some(), "{marker:?}");
         }
     }

@@ -18,7 +18,7 @@ use crate::testbed::Testbed;
 use crate::testbed::namespaces::with_machines;
 use crate::testbed::pgbouncer::PgBouncer;
 
-const FORMATS: [&str; 4] = ["format-1", "format-2", "format-3", "format-4"];
+const FORMATS: [&str; 5] = ["format-1", "format-2", "format-3", "format-4", "format-5"];
 
 fn fixture(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../fixtures").join(name)
@@ -67,6 +67,11 @@ fn the_embedded_store_of_format_3_opens_with_all_keys_revisions_and_leases() {
 #[test]
 fn the_embedded_store_of_format_4_opens_with_all_keys_revisions_and_leases() {
     open_store("format-4");
+}
+
+#[test]
+fn the_embedded_store_of_format_5_opens_with_all_keys_revisions_and_leases() {
+    open_store("format-5");
 }
 
 fn open_store(format: &str) {
@@ -166,8 +171,9 @@ fn the_markers_of_an_interrupted_clone_and_rewind_are_understood() {
 
 /// The values that a key has had, those of the oldest format first.
 fn recorded_values(key: &str) -> Vec<String> {
-    let directories = ["format-2", "format-3", "format-3/operations", "format-4", "format-4/operations"];
-    let files = directories.map(|directory| json_fixture(&format!("{directory}/values.json")));
+    let paths =
+        FORMATS.into_iter().flat_map(|format| ["", "operations/"].map(|part| format!("{format}/{part}values.json")));
+    let files: Vec<_> = paths.filter(|path| fixture(path).exists()).map(|path| json_fixture(&path)).collect();
     let entries = files.iter().flat_map(|entries| entries.as_array().unwrap());
     let entries = entries.filter(|entry| entry["key"].as_str().unwrap().starts_with(key));
     let values: Vec<_> = entries.map(|entry| entry["value"].as_str().unwrap().to_owned()).collect();
@@ -220,10 +226,10 @@ fn the_recordings_have_the_fields_that_come_and_go() {
         (keys::MEMBERS, "data stopped_at differences preloads plugins held_slots logins_fail watchdog_failed"),
         (keys::STATUS, "lost_slots"),
         (keys::CLAIM, "held leaving pitr upgrade"),
-        (keys::BACKUPS, "ownership is_successor check"),
+        (keys::BACKUPS, "ownership is_successor check abandoned_timelines lost_backup"),
         (keys::UPGRADE, "follow_ups rebuilds"),
         (keys::ROSTER, "port"),
-        (keys::CONFIG, "max_slot_wal_keep_percent poolers"),
+        (keys::CONFIG, "max_slot_wal_keep_percent poolers vip_withheld"),
     ] {
         let values = recorded_values(key).concat();
         fields.split(' ').for_each(|field| assert!(values.contains(&format!("\"{field}\":")), "{key} lacks {field}"));
@@ -266,7 +272,7 @@ fn the_lock_of_a_replicas_address_has_the_recorded_name_and_value() {
     with_machines(|| {
         const KEY: &str = "vip/fd00::11/leader";
         let mut cluster = TestCluster::on(Testbed::separate_machines(4), DcsKind::Etcd, 2, DEFAULT_TIMING);
-        assert_eq!(recorded_values(KEY), ["n2"; 3]);
+        assert_eq!(recorded_values(KEY), ["n2"; 4]);
         cluster.start(0);
         cluster.wait_for_cluster(0);
         cluster.testbed.machine(1).ip("address add fd00::2/64 dev net nodad");
@@ -290,6 +296,38 @@ fn the_directory_of_init_of_format_3_is_extended_and_installed() {
 #[test]
 fn the_directory_of_init_of_format_4_is_extended_and_installed() {
     extend_and_install_init("format-4");
+}
+
+#[test]
+fn the_directory_of_init_of_format_5_is_extended_and_installed() {
+    extend_and_install_init("format-5");
+}
+
+#[test]
+fn a_recorded_pooler_keeps_its_port() {
+    with_machines(|| {
+        let hosts = Hosts::new(1);
+        install(&hosts.cluster, "format-5/init.tar.gz", &hosts.home(0).join("init.tar.gz"));
+        hosts.succeeds(0, "tar -xzf init.tar.gz && tamada init renew main");
+        for (host, port) in [("pooled", 5432), ("ported", 6432)] {
+            let has_port = |directory| format!("grep -x 'listen_port = {port}' {directory}/{host}/pgbouncer.ini");
+            hosts.succeeds(0, &format!("{} && {}", has_port("main"), has_port("main-renewed")));
+        }
+    });
+}
+
+#[test]
+fn a_rebuilt_directory_keeps_the_former_ca_unless_that_was_stolen() {
+    with_machines(|| {
+        let hosts = Hosts::new(1);
+        install(&hosts.cluster, "format-5/operations/rebuilt.tar.gz", &hosts.home(0).join("rebuilt.tar.gz"));
+        hosts.succeeds(0, "tar -xzf rebuilt.tar.gz && tamada init renew lost --output lost-renewed");
+        hosts.succeeds(0, "tamada init renew stolen --output stolen-renewed");
+        let former = fs::read_to_string(hosts.home(0).join("lost/ca/former.crt")).unwrap();
+        let trusts_former =
+            |directory| hosts.succeeds(0, &format!("cat {directory}/db1/ca.crt")).contains(former.trim());
+        assert_eq!(["lost-renewed", "stolen-renewed"].map(trusts_former), [true, false]);
+    });
 }
 
 #[test]

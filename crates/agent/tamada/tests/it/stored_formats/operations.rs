@@ -21,7 +21,7 @@ fn recorded_keys(format: &str) -> String {
 
 #[test]
 fn the_recorded_key_of_the_secrets_is_decrypted() {
-    for format in ["format-3", "format-4"] {
+    for format in ["format-3", "format-4", "format-5"] {
         let document = tamada_config::yaml::parse(&recorded_keys(format)).unwrap();
         let keys = Keys::of(document.as_object().unwrap());
         let opened: Vec<_> = recorded_values("secrets").iter().map(|value| Sealed::parse(value).open(&keys)).collect();
@@ -42,21 +42,26 @@ fn no_field_of_a_recorded_file_is_lost() {
         (".data.checksum-failures", |value| json!(from_value::<[ChecksumFailures; 1]>(value).unwrap())),
         ("stanza-records.json", |value| json!(from_value::<[ClusterRecord; 2]>(value).unwrap())),
     ];
-    for (name, rewrite) in rewrites {
-        let recorded = json_fixture(&format!("format-4/operations/{name}"));
-        let written = rewrite(recorded.clone());
-        assert!(includes(&written, &recorded), "{name}: {recorded} became {written}");
+    for format in ["format-4", "format-5"] {
+        for (name, rewrite) in rewrites {
+            let recorded = json_fixture(&format!("{format}/operations/{name}"));
+            let written = rewrite(recorded.clone());
+            assert!(includes(&written, &recorded), "{name}: {recorded} became {written}");
+        }
     }
 }
 
 #[test]
 fn an_installed_configuration_is_read_with_its_drop_in_and_default_parameters() {
-    let local = tamada_config::load(Some(&fixture("format-4/operations/tamada.yml")), Default::default()).unwrap();
-    let document = local.document();
-    assert_eq!(document["backup"]["pgbackrest"]["options"]["compress-type"], "none");
-    let checked = tamada_config::check(&local, None).unwrap();
-    let default = &document["postgresql"]["default_parameters"]["shared_buffers"];
-    assert_eq!(checked.postgres.parameters.get("shared_buffers"), Some(default));
+    for format in ["format-4", "format-5"] {
+        let path = fixture(&format!("{format}/operations/tamada.yml"));
+        let local = tamada_config::load(Some(&path), Default::default()).unwrap();
+        let document = local.document();
+        assert_eq!(document["backup"]["pgbackrest"]["options"]["compress-type"], "none");
+        let checked = tamada_config::check(&local, None).unwrap();
+        let default = &document["postgresql"]["default_parameters"]["shared_buffers"];
+        assert_eq!(checked.postgres.parameters.get("shared_buffers"), Some(default));
+    }
 }
 
 #[test]
@@ -66,15 +71,19 @@ fn a_cluster_of_format_3_comes_back_with_its_rows_passwords_and_events() {
 
 #[test]
 fn a_cluster_of_format_4_comes_back_with_its_last_settings_too() {
-    restore("format-4", |hosts| {
-        // No backup has this setting, only the cluster's record in the stanza.
-        hosts.succeeds(0, "tamadactl show-config | grep 'maximum_lag_on_failover: 4242'");
-        install(&hosts.cluster, "format-4/operations/cluster.yml", &hosts.home(0).join("cluster.yml"));
-        hosts.succeeds(
-            0,
-            r#"sed "s|repository: .*|repository: $PWD/repository|" cluster.yml | tamadactl apply --check -"#,
-        );
-    });
+    restore("format-4", |hosts| has_last_settings(hosts, "format-4"));
+}
+
+#[test]
+fn a_cluster_of_format_5_comes_back_with_its_last_settings_too() {
+    restore("format-5", |hosts| has_last_settings(hosts, "format-5"));
+}
+
+fn has_last_settings(hosts: &Hosts, format: &str) {
+    // No backup has this setting, only the cluster's record in the stanza.
+    hosts.succeeds(0, "tamadactl show-config | grep 'maximum_lag_on_failover: 4242'");
+    install(&hosts.cluster, &format!("{format}/operations/cluster.yml"), &hosts.home(0).join("cluster.yml"));
+    hosts.succeeds(0, r#"sed "s|repository: .*|repository: $PWD/repository|" cluster.yml | tamadactl apply --check -"#);
 }
 
 fn restore(format: &str, check: fn(&Hosts)) {

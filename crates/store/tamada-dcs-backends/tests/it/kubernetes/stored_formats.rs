@@ -12,6 +12,7 @@ pub async fn the_annotations_of_each_format_are_read(shared: &Shared) {
     read_annotations(shared, "format-2", include_str!("../../../../../../fixtures/format-2/kubernetes.json")).await;
     read_annotations(shared, "format-3", include_str!("../../../../../../fixtures/format-3/kubernetes.json")).await;
     read_annotations(shared, "format-4", include_str!("../../../../../../fixtures/format-4/kubernetes.json")).await;
+    read_annotations(shared, "format-5", include_str!("../../../../../../fixtures/format-5/kubernetes.json")).await;
 }
 
 async fn read_annotations(shared: &Shared, namespace: &str, recorded: &str) {
