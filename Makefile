@@ -72,7 +72,7 @@ docs: rust-if-missing
 	@scripts/docs.sh
 
 upgrade-test: rust-if-missing
-	@scripts/need.sh rust compiler cluster etcd3
+	@scripts/need.sh rust compiler cluster etcd3 packaging containers
 	@scripts/upgrade-test.sh
 
 release-check: rust-if-missing

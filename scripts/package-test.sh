@@ -8,14 +8,8 @@ cd "$(dirname "$0")/.."
 . scripts/test-servers.sh
 find_cargo
 
-if [ -z "${DIST_DIR:-}" ]; then
-  target=${CARGO_TARGET_DIR:-target}
-  cargo build --locked -p tamada --bin tamada --example manpages
-  export DIST_DIR=$target/dist-debug
-  DIST_BINARY=$target/debug/tamada DIST_MANPAGES_BINARY=$target/debug/examples/manpages DPKG_DEB_COMPRESSOR_TYPE=gzip \
-    scripts/dist.sh
-fi
-dist=$(realpath "$DIST_DIR")
+if [ -z "${DIST_DIR:-}" ]; then make_debug_packages; fi
+dist=$(realpath "${DIST_DIR:-${CARGO_TARGET_DIR:-target}/dist-debug}")
 
 (cd "$dist" && sha256sum --check --quiet SHA256SUMS)
 say "lintian"
@@ -29,13 +23,8 @@ for scenario in day_two adopt_a_server application_host; do
   as_root env SCENARIOS=$scenario scripts/package-test/containers.sh "$dist"
 done
 
-# The package `ansible` has community.postgresql.
-ansible=$cache/ansible-12.3.0-2.19.15-26.11.0
-if ! [ -x "$ansible/bin/ansible-lint" ]; then
-  /usr/bin/python3 -m venv "$ansible"
-  "$ansible/bin/pip" install --quiet --no-compile ansible==12.3.0 ansible-core==2.19.15 ansible-lint==26.11.0
-fi
-as_root env SUITE=trixie ANSIBLE_BIN="$ansible/bin" SCENARIOS=with_ansible scripts/package-test/containers.sh "$dist"
+find_ansible
+as_root env SUITE=trixie ANSIBLE_BIN="$ANSIBLE_BIN" SCENARIOS=with_ansible scripts/package-test/containers.sh "$dist"
 as_root env SUITE=trixie SCENARIOS=with_zabbix scripts/package-test/containers.sh "$dist"
 
 if conda_program >/dev/null; then

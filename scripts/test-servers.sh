@@ -192,6 +192,24 @@ find_user_mode_linux() {
   export TAMADA_TEST_UML=$place
 }
 
+# Packages the source in the current directory into target/dist-debug.
+make_debug_packages() {
+  local target=${CARGO_TARGET_DIR:-target}
+  cargo build --locked -p tamada --bin tamada --example manpages
+  rm -rf "$target/dist-debug"
+  DIST_DIR=$target/dist-debug DIST_BINARY=$target/debug/tamada DIST_MANPAGES_BINARY=$target/debug/examples/manpages \
+    DPKG_DEB_COMPRESSOR_TYPE=gzip scripts/dist.sh
+}
+
+# Sets ANSIBLE_BIN. The package `ansible` has community.postgresql.
+find_ansible() {
+  ANSIBLE_BIN=$cache/ansible-12.3.0-2.19.15-26.11.0/bin
+  if ! [ -x "$ANSIBLE_BIN/ansible-lint" ]; then
+    /usr/bin/python3 -m venv "${ANSIBLE_BIN%/bin}"
+    "$ANSIBLE_BIN/pip" install --quiet --no-compile ansible==12.3.0 ansible-core==2.19.15 ansible-lint==26.11.0
+  fi
+}
+
 # Clusters that clone and rewind side by side keep a disk so busy that their leases expire, so they live in memory if it has
 # room and allows programs to run.
 keep_clusters_in_memory() {

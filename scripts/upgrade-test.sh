@@ -1,9 +1,11 @@
 #!/usr/bin/env bash
 # What `make upgrade-test` runs: builds each release from the repository's history, then runs the upgrade
 # tests from its binary to the current build. TAMADA_TEST_UPGRADE_FROM names a binary to start from instead.
+# A release that has the Ansible collection is also deployed and upgraded with it, in containers, which needs root.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/lib.sh
+. scripts/test-servers.sh
 find_cargo
 tests_environment
 
@@ -13,6 +15,16 @@ upgrade_from() { # BINARY
   say "Upgrading from $1"
   TAMADA_TEST_UPGRADE_FROM=$1 cargo test --locked -p tamada --test it -- upgrade:: --skip _upgrade:: \
     --include-ignored --nocapture --test-threads 1
+}
+
+upgrade_with_ansible() { # SOURCE
+  local ours
+  ours=$(realpath -m "${CARGO_TARGET_DIR:-target}/dist-debug")
+  (cd "$1" && CARGO_TARGET_DIR=target make_debug_packages)
+  make_debug_packages
+  find_ansible
+  as_root env SUITE=trixie ANSIBLE_BIN="$ANSIBLE_BIN" NEW_DIST="$ours" SCENARIOS=upgrade_with_ansible \
+    scripts/package-test/containers.sh "$1/target/dist-debug"
 }
 
 if [ -n "${TAMADA_TEST_UPGRADE_FROM:-}" ]; then
@@ -30,4 +42,5 @@ for release in "${releases[@]}"; do
     (cd "$source" && cargo build --locked -p tamada --target-dir target)
   fi
   upgrade_from "$source/target/debug/tamada"
+  if [ -d "$source/packaging/ansible" ]; then upgrade_with_ansible "$source"; fi
 done

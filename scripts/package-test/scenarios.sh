@@ -387,6 +387,7 @@ replace_vip_manager() {
 . scripts/package-test/application-host.sh
 . scripts/package-test/zabbix.sh
 . scripts/package-test/ansible.sh
+. scripts/package-test/ansible-upgrade.sh
 
 scenarios=(follow_the_quick_start take_new_hosts
   start_three_databases check_installed_files survive_autoremove run_the_demo survive_a_power_failure
