@@ -43,6 +43,7 @@ pub(crate) use config_file::managed;
 pub use config_file::repository_variables;
 pub(crate) use manifest::Manifest;
 pub use records::RecordReader;
+pub(crate) use stop_file::is_stanza_closed;
 pub use trial::{TrialAction, TrialError, TrialResult};
 
 /// An object store may need this long to list a large archive.

@@ -27,6 +27,8 @@ const SETTINGS: &str = "SELECT current_setting('archive_mode') <> 'off', current
 const NO_SEGMENT: &str = "000000000000000000000000";
 /// pgBackRest's exit code for a missing file.
 const FILE_MISSING: i32 = 55;
+/// Its exit code while a stop file exists.
+const STOPPED: i32 = 62;
 
 /// What the running server would work with as the primary.
 pub struct PrimarySettings {
@@ -108,6 +110,9 @@ impl Inspector {
         Ok(match output.code {
             FILE_MISSING if error.contains(NO_SEGMENT) => self.check_write_access(&line, &log, timeout).await?,
             FILE_MISSING if error.is_empty() => ArchiveTrial::Unsupported("archive_command turns off pgBackRest's log"),
+            STOPPED if self.files.run_quick(|config| Ok(pgbackrest::is_stanza_closed(config))).await? => {
+                return Err(PgError::Misconfigured("another cluster may own the stanza".to_owned()));
+            }
             0 => ArchiveTrial::Unsupported("pgBackRest skipped the file, as it does beyond archive-push-queue-max"),
             code => {
                 let quote = first_lines(error, 2);

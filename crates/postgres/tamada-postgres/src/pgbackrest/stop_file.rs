@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 use std::{fs, io};
 
-use tamada_model::PgBackRestConfig;
+use tamada_model::{PgBackRestConfig, PostgresConfig};
 
 use super::{PgBackRest, Repository};
 use crate::PgError;
@@ -70,6 +70,12 @@ impl StopFile {
     pub fn mark_unchecked(&self) -> Result<(), PgError> {
         self.update(|found| found.or(Some(Stop::Unchecked))).map(drop)
     }
+}
+
+/// Whether the agent has written a stop file. It blocks.
+pub(crate) fn is_stanza_closed(config: &PostgresConfig) -> bool {
+    let file = config.pgbackrest.as_ref().and_then(StopFile::of);
+    file.is_some_and(|file| fs::read_to_string(file.path).is_ok_and(|text| text.starts_with(STOP_TEXT)))
 }
 
 impl PgBackRest {

@@ -61,7 +61,8 @@ fn stays_out_of_productions_stanza(hosts: &Hosts, repo: &str) {
     hosts.succeeds(1, "tamadactl edit-config --force --apply main.yml");
     shows(hosts, 1, "tamadactl list", "archive_mode");
     hosts.succeeds(1, "tamadactl restart staging --force");
-    shows(hosts, 1, "tamadactl doctor", "stanza-conflict");
+    let doctor = shows(hosts, 1, "tamadactl doctor", "stanza-conflict");
+    assert!(!doctor.contains("archiving-would-fail"), "{doctor}");
     let segment = sql(hosts, 1, "select pg_walfile_name(pg_switch_wal())");
     wait("pgBackRest refuses the WAL", || hosts.cluster.log(1).find("stop file exists"));
     let timeline = &segment[..8];
