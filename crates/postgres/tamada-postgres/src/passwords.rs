@@ -45,10 +45,9 @@ impl Way {
 }
 
 impl Postgres {
-    /// Whether the local server has refused the superuser's password, and admits the agent by `peer`.
-    pub fn logs_in_by_peer(&self) -> bool {
-        let is_peer = |login: &FormerLogin| matches!(login, FormerLogin::Accepted { way: Way::Peer, .. });
-        self.0.connector.former_logins.with(|logins| logins.0.values().any(is_peer))
+    /// Whether the local server refuses the superuser's password now, and admits the agent by `peer`.
+    pub async fn needs_peer(&self) -> bool {
+        self.0.connector.needs_peer().await
     }
 
     /// Gives the role this verifier, and returns whether it had another one. The commit waits for no standby, because
@@ -75,6 +74,19 @@ impl Postgres {
 }
 
 impl Connector {
+    /// Logs in to find out, because a session that is open outlasts any change of the password.
+    pub async fn needs_peer(&self) -> bool {
+        let user = self.superuser();
+        self.former_logins.with(|logins| {
+            if let Some(FormerLogin::Accepted { way: Way::Peer, retry }) = logins.0.get_mut(&user) {
+                *retry = Deadline::after(Duration::ZERO);
+            }
+        });
+        let login = Box::pin(self.connect_locally("login", StatementTimeout::Short)).await;
+        let way = self.former_logins.with(|logins| logins.0.get(&user).cloned());
+        login.is_ok() && matches!(way, Some(FormerLogin::Accepted { way: Way::Peer, .. }))
+    }
+
     /// Tries the configured password, and then the other ways in. Only the local server is offered those.
     ///
     /// Data that has not replayed a rotation knows only a former password. After an operator's `ALTER ROLE … PASSWORD`,

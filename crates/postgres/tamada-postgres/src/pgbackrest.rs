@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 use tamada_backup::{Catalog, CatalogDepth, CatalogError};
-use tamada_model::{PgBackRestConfig, PgMajor, PostgresConfig, RepositoryUrl, RestorePlan, SegmentSize};
+use tamada_model::{PgBackRestConfig, PostgresConfig, RepositoryUrl, RestorePlan, SegmentSize};
 use tamada_os::clock::Deadline;
 use tamada_process::{child, foreign_variables, pasteable};
 use tokio::sync::Mutex;
@@ -208,7 +208,7 @@ impl PgBackRest {
     }
 
     fn repository(&self) -> Result<Repository, PgError> {
-        Ok(Repository { config: self.tool()?, deadline: Deadline::after(TIMEOUT), major: self.connector.major() })
+        Ok(Repository { config: self.tool()?, deadline: Deadline::after(TIMEOUT), connector: self.connector.clone() })
     }
 
     /// Every catalog passes through this, after the archive is listed and before anything is chosen from it.
@@ -308,16 +308,21 @@ fn program(config: &PgBackRestConfig) -> tokio::process::Command {
     command
 }
 
-/// The command line of the pgBackRest command `verb`, to which more options may be added.
-pub(crate) fn command(config: &PgBackRestConfig, verb: &str) -> tokio::process::Command {
+/// The command line of the pgBackRest command `verb`, to which more options may be added. With a managed configuration,
+/// it logs in to the local server as the agent does.
+async fn command(config: &PgBackRestConfig, verb: &str, connector: &Connector) -> tokio::process::Command {
     let mut command = program(config);
     let uses_all_repositories = ["stanza-create", "stanza-upgrade", "check"].contains(&verb);
     command.args(options(&PgBackRestConfig { repo: config.repo.filter(|_| !uses_all_repositories), ..config.clone() }));
     if let Some(managed) = config.managed.as_ref().filter(|_| uses_all_repositories || verb == "backup") {
-        command.env("PGSERVICEFILE", config_file::service_file(managed)).env("PGSERVICE", config_file::SERVICE);
-        command.arg("--reset-pg1-socket-path");
+        if connector.needs_peer().await {
+            command.env("PGUSER", connector.superuser());
+        } else {
+            command.env("PGSERVICEFILE", config_file::service_file(managed)).env("PGSERVICE", config_file::SERVICE);
+            command.arg("--reset-pg1-socket-path");
+        }
     }
-    command.arg(verb);
+    command.env("PGOPTIONS", session_settings::options(connector.major(), 0)).arg(verb);
     command
 }
 
@@ -353,8 +358,7 @@ pub(crate) fn restore_command(config: &PgBackRestConfig, data_dir: &Path) -> Str
 struct Repository {
     config: PgBackRestConfig,
     deadline: Deadline,
-    /// Of the server that a command may log in to.
-    major: PgMajor,
+    connector: Connector,
 }
 
 impl Repository {
@@ -364,8 +368,7 @@ impl Repository {
             return Err(PgError::TimedOut(TIMEOUT));
         }
         let verb = arguments.first().copied().unwrap_or_default();
-        let mut command = command(&self.config, verb);
-        command.env("PGOPTIONS", session_settings::options(self.major, 0));
+        let mut command = command(&self.config, verb, &self.connector).await;
         // The operator's configuration may send log lines to stdout, where they would mix with the output.
         command.args(["--log-level-console=off", "--log-level-stderr=error"]);
         command.args(arguments.iter().skip(1));

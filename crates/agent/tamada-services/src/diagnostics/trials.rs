@@ -101,7 +101,9 @@ async fn run(postgres: &Postgres, report: &Report, upstreams: &[Upstream], rewin
         hba_needs_reload = settings.hba_needs_reload;
         postgres.inspector().try_archiving(&settings, TIMEOUT).await
     });
-    let (logins, archiving, start) = tokio::join!(logins, archiving, in_time(postgres.configurator().try_next_start()));
+    let start = in_time(postgres.configurator().try_next_start());
+    let needs_peer = tokio::time::timeout(TIMEOUT, postgres.needs_peer());
+    let (logins, archiving, start, needs_peer) = tokio::join!(logins, archiving, start, needs_peer);
     let start = match start {
         Ok(None) => Trial::new(Verdict::Passed, ""),
         Ok(Some(message)) => Trial::new(Verdict::Failed, message),
@@ -116,7 +118,7 @@ async fn run(postgres: &Postgres, report: &Report, upstreams: &[Upstream], rewin
         Ok(ArchiveTrial::Failed(error)) => Trial::new(Verdict::Failed, error),
         Err(error) => Trial::new(Verdict::Unknown, error.with_causes()),
     };
-    Trials { logins, archiving, hba_needs_reload, start: Some(start), uses_peer: postgres.logs_in_by_peer() }
+    Trials { logins, archiving, hba_needs_reload, start: Some(start), uses_peer: needs_peer.unwrap_or(false) }
 }
 
 async fn log_in(postgres: &Postgres, upstream: &Upstream, rewinds: bool) -> Vec<Login> {

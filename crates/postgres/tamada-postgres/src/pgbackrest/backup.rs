@@ -7,7 +7,7 @@ use tokio::sync::watch;
 
 use super::{PgBackRest, Recheck, TIMEOUT, command, info, one_line};
 use crate::watch::tool_run::run_in_background;
-use crate::{CancelToken, PgError, Postgres, session_settings};
+use crate::{CancelToken, PgError, Postgres};
 
 /// pgBackRest's exit code for a command that must run on another host.
 const WRONG_HOST: &str = "72";
@@ -58,8 +58,7 @@ impl PgBackRest {
         // pgBackRest refuses a primary whose pg_control still has the timeline from before the promotion.
         cancel.unless_cancelled(primary.0.histories.checkpoint_after_promote()).await?;
         let kind = cancel.unless_cancelled(self.kind_with_own_base(kind)).await?;
-        let mut backup = command(&self.tool_for_backup().await?, "backup");
-        backup.env("PGOPTIONS", session_settings::options(self.connector.major(), 0));
+        let mut backup = command(&self.tool_for_backup().await?, "backup", &self.connector).await;
         backup.arg(format!("--type={kind}")).args(["--no-expire-auto", "--start-fast", "--log-level-console=detail"]);
         let cancel = cancel.watched_by(&primary.0.waits, Wait::Backup);
         run_in_background("taking a backup", backup, &cancel, percent).await.map_err(|error| match error {
@@ -100,7 +99,7 @@ impl PgBackRest {
 
     /// pgBackRest counts `useless` full backups for the retention too, so that is raised by their number.
     pub async fn expire_backups(&self, useless: usize, member: &Postgres, cancel: &CancelToken) -> Result<(), PgError> {
-        let mut expire = command(&self.tool()?, "expire");
+        let mut expire = command(&self.tool()?, "expire", &self.connector).await;
         if useless > 0 {
             let retention = cancel.unless_cancelled(self.full_retention()).await?;
             expire.args(retention.map(|(option, count)| format!("{option}={}", count + useless)));
@@ -120,7 +119,7 @@ impl PgBackRest {
     async fn full_retention(&self) -> Result<Option<(String, usize)>, PgError> {
         let mut repository = self.repository()?;
         let option = format!("--repo{}-retention-full", self.read_stanza(&mut repository).await?.catalog.repo);
-        let mut dry_run = command(&repository.config, "expire");
+        let mut dry_run = command(&repository.config, "expire", &self.connector).await;
         dry_run.args(["--dry-run", "--log-level-console=info"]);
         let log = child::output(dry_run, TIMEOUT).await?.stdout;
         let begin = log.lines().find(|line| line.contains("expire command begin"));

@@ -158,7 +158,7 @@ impl PgBackRest {
         managed.directory.as_mut_os_string().push(".trial");
         let managed = (**managed).clone();
         (tool.config, tool.repo) = (Some(managed.config_file()), None);
-        let repository = Repository { config: tool.clone(), deadline, major: self.connector.major() };
+        let repository = Repository { config: tool.clone(), deadline, connector: self.connector.clone() };
         let marks = format!("tamada-setup-{}", tool.stanza);
         let trial = async {
             self.write_files(Some(proposed.clone())).await?;

@@ -1,6 +1,8 @@
 //! What an operator or the distribution does to a host beside Tamada.
 
+use super::backups_setup::directory;
 use super::hosts::Hosts;
+use super::restore::install;
 use crate::cluster::wait;
 use crate::doctor::doctor_command;
 
@@ -56,6 +58,28 @@ fn a_new_password_for_postgres_and_another_clusters_data_stop_no_commit() {
         hosts.succeeds(WITNESS, &format!("{reinit} --force"));
         roles(&hosts);
         assert_eq!(hosts.succeeds(replica, "psql -XAtc 'table t'"), "1\n");
+    });
+}
+
+#[test]
+fn a_new_password_for_postgres_stops_no_backup_and_its_note_ends_with_the_cure() {
+    super::on_hosts(1, |mut hosts| {
+        let repo = directory(&hosts, "repo");
+        hosts.succeeds(0, &format!("tamada init --name main db1=10.0.0.1 --backup-repo {repo}"));
+        install(&mut hosts, 0, "main/db1");
+        wait("the first backup", || hosts.cluster.log(0).contains("finished the full backup").then_some(()));
+        let has_note = || {
+            let findings = hosts.run(0, &doctor_command("")).unwrap_or_else(|output| output);
+            findings.contains("depends on a peer rule")
+        };
+        commit(&hosts, 0, "alter role postgres password 'chosen'");
+        hosts.succeeds(0, "tamadactl backup --type diff");
+        assert!(hosts.succeeds(0, "tamadactl backups").contains(" diff "));
+        wait("doctor notes it", || has_note().then_some(()));
+
+        let password = hosts.succeeds(0, "tamadactl password show superuser");
+        commit(&hosts, 0, &format!("alter role postgres password '{}'", password.trim()));
+        assert!(!has_note());
     });
 }
 
