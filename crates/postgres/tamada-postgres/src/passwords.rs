@@ -82,9 +82,10 @@ impl Connector {
                 *retry = Deadline::after(Duration::ZERO);
             }
         });
-        let login = Box::pin(self.connect_locally("login", StatementTimeout::Short)).await;
+        // A server that does not answer leaves what is known.
+        let _ = Box::pin(self.connect_locally("login", StatementTimeout::Short)).await;
         let way = self.former_logins.with(|logins| logins.0.get(&user).cloned());
-        login.is_ok() && matches!(way, Some(FormerLogin::Accepted { way: Way::Peer, .. }))
+        matches!(way, Some(FormerLogin::Accepted { way: Way::Peer, .. }))
     }
 
     /// Tries the configured password, and then the other ways in. Only the local server is offered those.

@@ -309,7 +309,7 @@ fn program(config: &PgBackRestConfig) -> tokio::process::Command {
 }
 
 /// The command line of the pgBackRest command `verb`, to which more options may be added. With a managed configuration,
-/// it logs in to the local server as the agent does.
+/// it logs in to the local server with the superuser's password, or by `peer` if the server refuses that.
 async fn command(config: &PgBackRestConfig, verb: &str, connector: &Connector) -> tokio::process::Command {
     let mut command = program(config);
     let uses_all_repositories = ["stanza-create", "stanza-upgrade", "check"].contains(&verb);

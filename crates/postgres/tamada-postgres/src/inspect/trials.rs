@@ -111,7 +111,7 @@ impl Inspector {
             FILE_MISSING if error.contains(NO_SEGMENT) => self.check_write_access(&line, &log, timeout).await?,
             FILE_MISSING if error.is_empty() => ArchiveTrial::Unsupported("archive_command turns off pgBackRest's log"),
             STOPPED if self.files.run_quick(|config| Ok(pgbackrest::is_stanza_closed(config))).await? => {
-                return Err(PgError::Misconfigured("another cluster may own the stanza".to_owned()));
+                ArchiveTrial::Unsupported("another cluster may own the stanza")
             }
             0 => ArchiveTrial::Unsupported("pgBackRest skipped the file, as it does beyond archive-push-queue-max"),
             code => {

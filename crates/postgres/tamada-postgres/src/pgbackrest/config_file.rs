@@ -1,7 +1,8 @@
 //! Writes this member's pgBackRest configuration for `backup.repository`.
 //!
 //! pgBackRest has options only for a login through a Unix socket, which suits an operator's `sudo -u postgres`. The
-//! agent's own runs get its superuser login from a libpq service file instead, so they need no further `pg_hba` rule.
+//! agent's own runs get its superuser login from a libpq service file instead, so they need no further `pg_hba` rule
+//! while its password is accepted.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};

@@ -82,7 +82,7 @@ impl Step<'_> {
         Program(name, command)
     }
 
-    /// A client of the running server, which logs in as the agent does.
+    /// A client of the running server, which logs in with the agent's superuser and password.
     ///
     /// Its standard input is a file in memory that is both password file and service file: libpq skips what precedes
     /// the service's section. So no secret is on the command line, or is left on a disk.
