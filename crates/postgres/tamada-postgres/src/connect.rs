@@ -86,10 +86,6 @@ impl Connector {
         self.data.with(|data| data.major).unwrap_or_else(|| self.tools.major())
     }
 
-    pub fn superuser(&self) -> String {
-        self.config.get().superuser.username.clone().unwrap_or_default()
-    }
-
     /// The known postmaster, if it is still running.
     pub fn postmaster(&self) -> Option<Arc<Postmaster>> {
         self.postmaster.borrow().clone().filter(|postmaster| postmaster.is_alive())

@@ -47,7 +47,7 @@ impl Way {
 impl Postgres {
     /// Whether the local server refuses the superuser's password now, and admits the agent by `peer`.
     pub async fn needs_peer(&self) -> bool {
-        self.0.connector.needs_peer().await
+        self.0.connector.peer_user().await.is_some()
     }
 
     /// Gives the role this verifier, and returns whether it had another one. The commit waits for no standby, because
@@ -74,9 +74,9 @@ impl Postgres {
 }
 
 impl Connector {
-    /// Logs in to find out, because a session that is open outlasts any change of the password.
-    pub async fn needs_peer(&self) -> bool {
-        let user = self.superuser();
+    /// The superuser, if it needs `peer`. Logs in to find out, because an open session outlasts a change of password.
+    pub async fn peer_user(&self) -> Option<String> {
+        let user = self.local_target("login", StatementTimeout::Short, None).user;
         self.former_logins.with(|logins| {
             if let Some(FormerLogin::Accepted { way: Way::Peer, retry }) = logins.0.get_mut(&user) {
                 *retry = Deadline::after(Duration::ZERO);
@@ -85,7 +85,7 @@ impl Connector {
         // A server that does not answer leaves what is known.
         let _ = Box::pin(self.connect_locally("login", StatementTimeout::Short)).await;
         let way = self.former_logins.with(|logins| logins.0.get(&user).cloned());
-        matches!(way, Some(FormerLogin::Accepted { way: Way::Peer, .. }))
+        matches!(way, Some(FormerLogin::Accepted { way: Way::Peer, .. })).then_some(user)
     }
 
     /// Tries the configured password, and then the other ways in. Only the local server is offered those.

@@ -315,8 +315,8 @@ async fn command(config: &PgBackRestConfig, verb: &str, connector: &Connector) -
     let uses_all_repositories = ["stanza-create", "stanza-upgrade", "check"].contains(&verb);
     command.args(options(&PgBackRestConfig { repo: config.repo.filter(|_| !uses_all_repositories), ..config.clone() }));
     if let Some(managed) = config.managed.as_ref().filter(|_| uses_all_repositories || verb == "backup") {
-        if connector.needs_peer().await {
-            command.env("PGUSER", connector.superuser());
+        if let Some(user) = connector.peer_user().await {
+            command.env("PGUSER", user);
         } else {
             command.env("PGSERVICEFILE", config_file::service_file(managed)).env("PGSERVICE", config_file::SERVICE);
             command.arg("--reset-pg1-socket-path");

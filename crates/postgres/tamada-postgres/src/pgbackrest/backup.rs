@@ -58,7 +58,8 @@ impl PgBackRest {
         // pgBackRest refuses a primary whose pg_control still has the timeline from before the promotion.
         cancel.unless_cancelled(primary.0.histories.checkpoint_after_promote()).await?;
         let kind = cancel.unless_cancelled(self.kind_with_own_base(kind)).await?;
-        let mut backup = command(&self.tool_for_backup().await?, "backup", &self.connector).await;
+        let prepare = async { Ok(command(&self.tool_for_backup().await?, "backup", &self.connector).await) };
+        let mut backup = cancel.unless_cancelled(prepare).await?;
         backup.arg(format!("--type={kind}")).args(["--no-expire-auto", "--start-fast", "--log-level-console=detail"]);
         let cancel = cancel.watched_by(&primary.0.waits, Wait::Backup);
         run_in_background("taking a backup", backup, &cancel, percent).await.map_err(|error| match error {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tamada_model::*;
 use tamada_postgres::ProbeOptions;
 
-use crate::node::{Node, TIMEOUT};
+use crate::node::{Node, TIMEOUT, until_suspended};
 
 /// Unlike [`Node::probe`], this accepts a monitoring query that fails.
 async fn probe(node: &Node) -> PostgresFacts {
@@ -61,6 +61,23 @@ async fn only_a_fault_of_the_whole_server_is_a_stall() {
     session.simple_query("select pg_reload_conf()").await.unwrap();
     session.simple_query(&preload("database postgres")[0]).await.unwrap();
     expect(&node, Some(LoginObstacle::Other)).await;
+}
+
+#[tokio::test]
+async fn a_server_that_does_not_answer_leaves_the_login_by_peer() {
+    let node = Node::primary("a").await;
+    assert!(!node.postgres.needs_peer().await);
+    let session = node.connect().await;
+    fs::write(node.config.data_dir.join("pg_hba.conf"), "local all all trust\nhost all all all md5\n").unwrap();
+    session.simple_query("alter role postgres password 'chosen'; select pg_reload_conf()").await.unwrap();
+    let by_peer = async { while !node.postgres.needs_peer().await {} };
+    tokio::time::timeout(TIMEOUT, by_peer).await.expect("the socket admits the agent");
+
+    node.signal(libc::SIGSTOP);
+    until_suspended(node.pid()).await;
+    let needs_peer = node.postgres.needs_peer().await;
+    node.signal(libc::SIGCONT);
+    assert!(needs_peer);
 }
 
 #[tokio::test]
