@@ -67,9 +67,10 @@ impl Runner {
 fn reuse_time(trials: &Trials, inquiry: Inquiry) -> Duration {
     let of_trial = |trial: &Trial| {
         let is_repeated = inquiry == Inquiry::SlowDiagnostics && trial.verdict == Verdict::Unknown;
+        let is_lasting = matches!(trial.verdict, Verdict::Passed | Verdict::Off | Verdict::Unsupported);
         if is_repeated || inquiry == Inquiry::FreshDiagnostics {
             Duration::ZERO
-        } else if matches!(trial.verdict, Verdict::Passed | Verdict::Off | Verdict::Unsupported) {
+        } else if is_lasting && trial.detail != ArchiveTrial::CLOSED_STANZA {
             REUSE
         } else {
             REUSE_FAILED
@@ -155,5 +156,23 @@ fn failed_login(error: &PgError) -> Trial {
         Trial::new(Verdict::Failed, why)
     } else {
         Trial::new(Verdict::Unknown, error.with_causes())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_closed_stanza_is_tried_again_as_soon_as_a_failure() {
+        let reuse = |verdict, detail: &str| {
+            let archiving = Trial::new(verdict, detail);
+            let trials =
+                Trials { logins: Vec::new(), archiving, hba_needs_reload: false, start: None, uses_peer: false };
+            reuse_time(&trials, Inquiry::FullDiagnostics)
+        };
+        assert_eq!(reuse(Verdict::Unsupported, "only PostgreSQL can run an archive_library"), REUSE);
+        assert_eq!(reuse(Verdict::Unsupported, ArchiveTrial::CLOSED_STANZA), REUSE_FAILED);
+        assert_eq!(reuse(Verdict::Failed, "no space left"), REUSE_FAILED);
     }
 }

@@ -47,6 +47,11 @@ pub enum ArchiveTrial {
     Failed(String),
 }
 
+impl ArchiveTrial {
+    /// Unlike the other reasons for `Unsupported`, it usually ends by itself.
+    pub const CLOSED_STANZA: &str = "another cluster may own the stanza";
+}
+
 /// The login has just read the key, so its disk responds.
 fn check_key(credentials: &Credentials, host: &str) -> Result<(), PgError> {
     let refusal = key_refused_by_libpq(&credentials.options);
@@ -111,7 +116,7 @@ impl Inspector {
             FILE_MISSING if error.contains(NO_SEGMENT) => self.check_write_access(&line, &log, timeout).await?,
             FILE_MISSING if error.is_empty() => ArchiveTrial::Unsupported("archive_command turns off pgBackRest's log"),
             STOPPED if self.files.run_quick(|config| Ok(pgbackrest::is_stanza_closed(config))).await? => {
-                ArchiveTrial::Unsupported("another cluster may own the stanza")
+                ArchiveTrial::Unsupported(ArchiveTrial::CLOSED_STANZA)
             }
             0 => ArchiveTrial::Unsupported("pgBackRest skipped the file, as it does beyond archive-push-queue-max"),
             code => {
