@@ -184,7 +184,8 @@ fn addresses_follow_switchovers_and_survive_restarts_and_pause() {
         let names = (&cluster.members[second].name, &cluster.members[first].name);
         wait("the pause is known", || cluster.status(first)?["pause"].as_bool());
         let request = json!({"leader": names.0, "candidate": names.1}).to_string();
-        assert_eq!(cluster.post(second, "/switchover", &request).unwrap().0, 200);
+        let (code, body) = cluster.post(second, "/switchover", &request).unwrap();
+        assert_eq!(code, 200, "{body}");
         wait_until_served(&cluster, V4, first);
         cluster.configure(first, &json!({"pause": false}));
         wait_until_served(&cluster, READER, second);
@@ -305,7 +306,7 @@ fn a_missing_capability_is_reported_and_file_capabilities_suffice() {
         let hint = "lacks CAP_NET_ADMIN; add `AmbientCapabilities=CAP_NET_ADMIN CAP_NET_RAW`";
         let logged = format!("could not add virtual IP 10.0.0.100/24: this process {hint}");
         wait("the error is logged", || cluster.log(0).contains(&logged).then_some(()));
-        assert!(cluster.status(0).unwrap()["vip"][0]["error"].as_str().unwrap().contains(hint));
+        wait("the status has it", || cluster.status(0)?["vip"][0]["error"].as_str()?.find(hint));
         let finding = "virtual IP 10.0.0.101/24: this process lacks CAP_NET_ADMIN";
         wait("doctor reports it", || cluster.ctl(0, &["doctor"]).0.find(finding));
         assert_eq!(cluster.stop(0), Some(0));

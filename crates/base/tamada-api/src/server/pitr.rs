@@ -84,11 +84,12 @@ impl<D: AgentHandle> Server<D> {
     ) -> Result<(Catalog, Coverage), ApiResponse> {
         let catalog =
             self.agent.backups(CatalogDepth::WithArchive).await.map_err(|error| refusal(error.to_string()))?;
-        let report = self.agent.report();
-        let cluster = report.cluster.as_deref();
-        let coverage = match catalog.cover(request, cluster.and_then(Cluster::system_id), self.agent.now().wall) {
+        let cluster = self.agent.report().cluster.clone().ok_or_else(|| {
+            ApiResponse::text(StatusCode::SERVICE_UNAVAILABLE, "the agent has not been able to read the DCS")
+        })?;
+        let coverage = match catalog.cover(request, cluster.system_id(), self.agent.now().wall) {
             Err(Uncovered::BeyondArchive { coverage, is_abandoned: false, .. })
-                if archive_wal && cluster.is_some_and(|cluster| primary_has_wal_for(cluster, &request.target)) =>
+                if archive_wal && primary_has_wal_for(&cluster, &request.target) =>
             {
                 let caveat =
                     "The WAL of the target is not archived yet. If step 1 does not change that, nothing is stopped.";

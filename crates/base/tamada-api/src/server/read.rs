@@ -25,10 +25,14 @@ impl<D: AgentHandle> Server<D> {
         let version = request.version();
         let policy = self.policy();
         let response = match route::find(request.method(), request.uri()) {
-            Some((route, handler)) => match access::check(&policy, &self.agent, peer, request.headers(), route).await {
-                Ok(()) => self.handle(*handler, peer, request).await.unwrap_or_else(|refusal| refusal),
-                Err(refusal) => refusal,
-            },
+            Some((route, handler)) => {
+                let answer = async {
+                    self.await_first_cycle(route).await?;
+                    access::check(&policy, &self.agent, peer, request.headers(), route).await?;
+                    self.handle(*handler, peer, request).await
+                };
+                answer.await.unwrap_or_else(|refusal| refusal)
+            }
             None if matches!(*request.method(), Method::HEAD | Method::OPTIONS) => {
                 self.refresher.refresh(&self.agent, Freshness::of_health_check).await;
                 ApiResponse::StatusOnly(self.health(&request).0)

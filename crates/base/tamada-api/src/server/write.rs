@@ -19,13 +19,25 @@ use tokio::time::timeout;
 
 use super::response::ApiResponse;
 use super::{AgentHandle, Server, body};
-use crate::routes::{Presence, Service, Write};
+use crate::routes::{self, Kind, Presence, Route, Service, Write};
 
 /// The agent's own timeouts are all shorter, so this one expires only if the agent hangs.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl<D: AgentHandle> Server<D> {
+    /// A change is admitted and checked by the report, which knows neither the members nor the data until the agent's
+    /// first HA cycle has ended. A primary that asks for its failsafe lease cannot wait.
+    pub(super) async fn await_first_cycle(&self, route: &Route) -> Result<(), ApiResponse> {
+        if route.kind != Kind::Change || *route == routes::Failsafe::ROUTE {
+            return Ok(());
+        }
+        match timeout(REPLY_TIMEOUT, self.agent.reports().wait_for(|report| report.postgres.is_some())).await {
+            Ok(Ok(_)) => Ok(()),
+            Ok(Err(_)) | Err(_) => Err(ApiResponse::text(StatusCode::SERVICE_UNAVAILABLE, "the agent has not started")),
+        }
+    }
+
     pub(super) async fn write(&self, route: Write, request: HttpRequest<Incoming>) -> Result<ApiResponse, ApiResponse> {
         let agent_request = match route {
             Write::PatchConfig => Request::PatchConfig(body::read(request, Presence::Required).await?),

@@ -1,6 +1,7 @@
 //! Access control for write endpoints.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde_json::json;
 use tamada_model::{BasicAuth, Reply, Report, Secret};
@@ -67,6 +68,24 @@ async fn the_allowlist_admits_only_listed_addresses() {
     assert_eq!(post_failsafe(fixture::leader(), &["10.0.0.0/8", "127.0.0.0/8"], false).await, "502 page");
     assert_eq!(post_failsafe(fixture::leader(), &["127.0.0.1"], false).await, "502 page");
     assert_eq!(post_failsafe(fixture::leader(), &["no-such-host.invalid"], false).await, denied);
+}
+
+#[tokio::test]
+async fn a_change_waits_until_the_agent_knows_the_members() {
+    let just_started = Report { cluster: None, cluster_seen_at: None, postgres: None, ..fixture::leader() };
+    assert_eq!(post_failsafe(just_started.clone(), &[], false).await, "502 page");
+    let server = start_with(just_started, tamada_model::RestApiConfig { allowlist_include_members: true, ..config() });
+    assert!(server.get("/cluster").await.starts_with("HTTP/1.0 503 "));
+
+    let mut pending = std::pin::pin!(server.call("POST", "/switchover", r#"{"leader": "b"}"#));
+    timeout(Duration::from_millis(100), &mut pending).await.expect_err("the request waits");
+    let cluster = fixture::cluster(&[("leader", json!("a")), ("members/a", json!({"api_url": "http://127.0.0.1:1"}))]);
+    server.publish(Report {
+        cluster: Some(Arc::new(cluster)),
+        cluster_seen_at: Some(fixture::now()),
+        ..fixture::leader()
+    });
+    assert_eq!(pending.await, "412 leader name does not match");
 }
 
 #[tokio::test]

@@ -1,11 +1,12 @@
 //! A running server whose agent is played by the test.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use tamada_api::client::Client;
-use tamada_api::server::{AgentHandle, Listener, ReplyFuture, serve_on};
+use tamada_api::server::{AgentHandle, CatalogFuture, Listener, ReplyFuture, serve_on};
+use tamada_backup::{Catalog, CatalogDepth, CatalogError};
 use tamada_model::{Now, Reply, Report, Request, RestApiConfig};
 use tamada_wire::{fixture, time};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -24,6 +25,7 @@ pub struct FakeAgent {
     reports: watch::Sender<Arc<Report>>,
     requests: mpsc::UnboundedSender<PendingRequest>,
     now: Arc<Mutex<Now>>,
+    catalog: Arc<OnceLock<Catalog>>,
 }
 
 impl AgentHandle for FakeAgent {
@@ -39,6 +41,10 @@ impl AgentHandle for FakeAgent {
         let (reply, answered) = oneshot::channel();
         self.requests.send((request, reply)).expect("the test still listens");
         Box::pin(async move { answered.await.expect("the test answers") })
+    }
+
+    fn backups(&self, _: CatalogDepth) -> CatalogFuture {
+        Box::pin(std::future::ready(self.catalog.get().cloned().ok_or(CatalogError::NotConfigured)))
     }
 
     fn now(&self) -> Now {
@@ -72,7 +78,7 @@ pub fn start_with(report: Report, config: RestApiConfig) -> TestServer {
     let (requests, received) = mpsc::unbounded_channel();
     let wall = time::instant("2026-11-23T09:10:10.5+00:00").expect("a timestamp");
     let now = Arc::new(Mutex::new(Now { mono: fixture::now(), wall }));
-    let agent = FakeAgent { reports: watch::channel(Arc::new(report)).0, requests, now };
+    let agent = FakeAgent { reports: watch::channel(Arc::new(report)).0, requests, now, catalog: Arc::default() };
     let (config, config_receiver) = watch::channel(Arc::new(config));
     tokio::spawn(serve_on(listener, config_receiver, agent.clone()));
     TestServer { address, config, requests: received, agent }
@@ -85,6 +91,10 @@ impl TestServer {
 
     pub fn report(&self) -> Report {
         Report::clone(&self.agent.report())
+    }
+
+    pub fn set_catalog(&self, catalog: Catalog) {
+        self.agent.catalog.set(catalog).expect("it is set once");
     }
 
     pub fn advance_clock(&self, time: Duration) {

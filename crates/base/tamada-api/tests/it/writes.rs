@@ -1,10 +1,10 @@
 //! Write endpoints: body validation, and the path to the agent and back.
 
 use serde_json::json;
-use tamada_model::{Lsn, Reinitialize, Reply, Report, Request, RestartConditions};
+use tamada_model::{BasicAuth, Lsn, Reinitialize, Reply, Report, Request, RestApiConfig, RestartConditions, Secret};
 use tamada_wire::fixture;
 
-use crate::harness::{TestServer, start};
+use crate::harness::{TestServer, config, start, start_with};
 
 /// Sends a request and replies as the agent. Returns what the agent received and what the client received.
 async fn round_trip(server: &mut TestServer, method: &str, path: &str, body: &str, reply: Reply) -> (Request, String) {
@@ -157,4 +157,27 @@ async fn the_body_for_a_service_is_parsed_before_it_is_passed_on() {
     ] {
         assert_eq!(server.call("POST", path, body).await, response, "{path} {body}");
     }
+}
+
+#[tokio::test]
+async fn no_backup_is_restored_unless_its_system_id_was_compared_with_the_clusters() {
+    let authentication = Some(BasicAuth { username: "admin".into(), password: Secret::new("s3:cret") });
+    let without_dcs = Report { cluster: None, cluster_seen_at: None, ..fixture::leader() };
+    let server = start_with(without_dcs, RestApiConfig { authentication, ..config() });
+    let catalog = json!({"stanza": "other", "repo": 1, "system_id": "7000000002", "wal_segment_size": 1 << 24,
+        "backups": [], "timelines": [], "wal": []});
+    server.set_catalog(tamada_wire::backups::parse_catalog(&catalog).unwrap());
+    let restore = |path| {
+        let body = r#"{"action": "start", "target_lsn": "0/3000000"}"#;
+        server.call_with("POST", path, "Authorization: Basic YWRtaW46czM6Y3JldA==\r\n", body)
+    };
+    for path in ["/tamada/pitr", "/tamada/beside"] {
+        assert_eq!(restore(path).await, "503 the agent has not been able to read the DCS");
+    }
+    server.publish(Report {
+        cluster: Some(fixture::cluster(&[("initialize", json!("7000000001"))]).into()),
+        ..server.report()
+    });
+    let refusal = restore("/tamada/pitr").await;
+    assert!(refusal.starts_with("409 stanza other holds backups of system ID 7000000002, but"), "{refusal}");
 }
