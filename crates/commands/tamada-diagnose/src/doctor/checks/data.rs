@@ -3,9 +3,11 @@
 use std::time::Duration;
 
 use tamada_model::{PeerResponse, WalBytes, rough_duration};
+use tamada_wire::backup_tasks::BackupTasks;
 use tamada_wire::diagnostics::{Slot, Trial, Verdict};
 
 use super::{Input, elapsed, host, server, trials};
+use crate::backups::ownership;
 use crate::doctor::finding::{Code, Findings, Severity};
 use crate::doctor::observe::{MemberFacts, Repository};
 
@@ -29,7 +31,8 @@ pub fn overdue_archiving(name: &str, failed: Option<&str>, files: u64, waited: D
 }
 
 pub fn archiving(input: &Input<'_>, findings: &mut Findings) -> String {
-    let mut archivers = Vec::new();
+    let (keys, mut archivers) = (&input.cluster.keys, Vec::new());
+    let is_withheld = ownership(keys, &BackupTasks::of(keys)).is_some_and(|own| own.withheld);
     let members = input.each(findings, |member| {
         let server = server(member)?;
         Ok((server, host(member)?.archive_backlog.as_ref().map_err(String::clone)?, member.facts.sent_at))
@@ -46,8 +49,11 @@ pub fn archiving(input: &Input<'_>, findings: &mut Findings) -> String {
         let Some(waited) = backlog.oldest_at.map(|oldest| elapsed(oldest, now)) else { continue };
         let overdue = overdue_archiving(name, server.failed_archive.as_deref(), backlog.files, waited);
         let Some((status, message)) = overdue else { continue };
-        let hint =
-            format!("PostgreSQL's log on {name} has the output of archive_command; pg_wal grows until it succeeds");
+        let hint = if is_withheld {
+            "the agent keeps the stanza closed; follow the hint for stanza-pending or stanza-conflict".to_owned()
+        } else {
+            format!("PostgreSQL's log on {name} has the output of archive_command; pg_wal grows until it succeeds")
+        };
         findings.add(status, Code::ArchivingFails, message).on(name).hint(hint);
     }
     let tried = match after_promotion(input, findings).join(", ") {

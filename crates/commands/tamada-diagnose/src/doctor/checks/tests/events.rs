@@ -36,3 +36,16 @@ fn the_event_of_an_impossible_failover_has_the_findings_message() {
     assert_eq!(case.message("failover"), message);
     assert_eq!(failover_obstacle("main", &case.0.dcs, case.0.cluster.as_ref().unwrap()).as_deref(), Some(message));
 }
+
+#[test]
+fn wal_that_waits_for_a_closed_stanza_is_not_blamed_on_archive_command() {
+    for (withheld, hint) in [(false, "the output of archive_command"), (true, "follow the hint for stanza-pending")] {
+        let mut case = Case::healthy();
+        case.host(0).archive_backlog = Ok(ArchiveBacklog { files: 1, oldest_at: Some(at(-301)) });
+        let own = json!({"id": "1", "repository": "main", "term": 0, "withheld": withheld, "take_over": false});
+        let keys = &mut case.cluster().keys;
+        keys.backups = versioned(json!({"ownership": own}).to_string());
+        keys.members.values_mut().for_each(|member| std::sync::Arc::make_mut(member).supports_pitr = true);
+        assert!(case.hint(Code::ArchivingFails).contains(hint));
+    }
+}
