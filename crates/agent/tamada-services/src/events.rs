@@ -183,6 +183,9 @@ impl Service for Recorder {
     async fn round(&mut self, service::Input { report, .. }: &service::Input) -> Round {
         let Self { shared, detector } = self;
         detector.on_renewal(shared.context.dcs.last_renewal());
+        if shared.embedded_store.as_ref().is_some_and(tamada_raft::Client::is_being_recovered) {
+            detector.on_recovered_store();
+        }
         shared.peers.send_if_modified(|peers| peers.update(report));
         let (list, rank) = (shared.list.borrow().clone(), shared.peers.borrow().rank(report));
         let events = detector.step(&Input { report, list: &list, rank, now: clock::now() }, &shared.inspected.borrow());

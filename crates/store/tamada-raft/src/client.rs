@@ -270,6 +270,12 @@ impl Client {
         }
     }
 
+    /// Whether `store recover` made the store from this process's node, and a former voter has neither joined nor been
+    /// removed since. Sends no request.
+    pub fn is_being_recovered(&self) -> bool {
+        matches!(&self.0, Backend::Local(node, _) if node.awaits_former_voters())
+    }
+
     pub async fn status(&self, timeout: Duration) -> Result<StoreStatus, StoreError> {
         match self.request(Request::Status, timeout).await {
             Ok(Reply::Status(status)) => Ok(status),

@@ -117,6 +117,10 @@ impl LocalNode {
         self.node.is_excluded() && self.node.join_error().is_some()
     }
 
+    pub fn awaits_former_voters(&self) -> bool {
+        !self.node.awaited_former_voters().is_empty()
+    }
+
     pub fn problem(&self) -> Option<String> {
         if !self.is_running() {
             return Some(self.ended.borrow().as_ref().map_or_else(|| STOPPED.to_owned(), ToString::to_string));

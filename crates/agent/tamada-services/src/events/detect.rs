@@ -115,6 +115,11 @@ impl Detector {
         self.leaders.last_sign.renewal = renewal;
     }
 
+    /// The keys of the next step come from one voter's copy, which may lack the last leader's writes.
+    pub fn on_recovered_store(&mut self) {
+        self.leaders.distrust_keys();
+    }
+
     /// Whether time alone may bring an event.
     pub fn is_waiting(&self) -> bool {
         !self.since.is_empty() || self.leaders.is_waiting()

@@ -67,6 +67,8 @@ struct Handover {
     is_watched: bool,
     /// The lock was seen free, and everything since. That covers the election, whatever was missed before.
     is_election_watched: bool,
+    /// The leader may have gone on after it wrote these keys.
+    has_stale_keys: bool,
     /// The last entry of `/history` before.
     history: Option<HistoryEntry>,
     down_since: Option<Now>,
@@ -125,6 +127,10 @@ impl Tracker {
     /// The last leader whose election is recorded. The next agent goes on from there.
     pub fn leader(&self) -> Option<&MemberName> {
         self.unrecorded.first().map(|change| &change.from).or(self.leader.as_ref())
+    }
+
+    pub fn distrust_keys(&mut self) {
+        self.handover.has_stale_keys = true;
     }
 
     pub fn is_waiting(&self) -> bool {
@@ -261,13 +267,16 @@ impl Handover {
 
     fn observe(&mut self, input: &Input<'_>, cluster: &Cluster, from: &MemberName) {
         self.down_since.get_or_insert(input.now);
-        self.request = request(input, cluster, from).or(self.request);
         let (holder, status) = (cluster.leader_name(), &cluster.status);
         let shutdown = status.timeline.filter(|_| status.ended).map(|timeline| (timeline.number(), status.optime));
         let sync =
             cluster.trusted_sync().ok().filter(|sync| sync.leader.as_ref() == Some(from) && holder != Some(from));
         // A successor overwrites both keys.
         let successor = holder.filter(|holder| *holder != from);
+        // In a pause, it also rewrites a switchover as a manual failover, which permits its promotion.
+        if successor.is_none() || !input.report.pause || self.request.is_none() {
+            self.request = request(input, cluster, from).or(self.request);
+        }
         if successor.is_none() || shutdown.is_some() {
             self.shutdown = shutdown;
         }
@@ -319,11 +328,11 @@ impl Handover {
         let needs_no_votes = is_manual && self.quorum == 0 && is_own_entry;
         let is_listed = (self.is_watched || self.is_election_watched) && self.synchronous.contains(to);
         let took_over = self.is_watched && self.cause == Some(Cause::HostSilent);
-        report.is_standby_cluster
-            || self.has_all_wal(entry)
+        let is_proven_by_keys = self.has_all_wal(entry)
             || took_over
             || is_listed && (was_elected || needs_no_votes)
-            || self.is_watched && was_elected && would_record_loss
+            || self.is_watched && was_elected && would_record_loss;
+        report.is_standby_cluster || is_proven_by_keys && !self.has_stale_keys
     }
 
     /// The seconds without a primary, and the words for them. Both ends are times that this member has observed.

@@ -230,6 +230,31 @@ fn no_loss_is_claimed_only_with_proof() {
 }
 
 #[test]
+fn the_keys_of_a_recovered_store_prove_nothing() {
+    let sync = ("sync", json!({"leader": "a", "sync_standby": "b"}));
+    for key in [sync, ("status", json!({"optime": 7, "timeline": 1, "ended": true}))] {
+        for (is_recovered, text) in [(false, "lost no acknowledged commit"), (true, "may have lost the last commits")] {
+            let mut b = Watcher::new();
+            if is_recovered {
+                b.detector.on_recovered_store();
+            }
+            b.sees(1, cluster("", "b", std::slice::from_ref(&key)));
+            b.sees(1, promoted("b", "r"));
+            assert!(b.last_text().contains(text), "{}", b.last_text());
+        }
+    }
+}
+
+#[test]
+fn a_switchover_in_a_pause_is_no_failover() {
+    let mut b = Watcher::new();
+    b.report.pause = true;
+    b.sees(1, cluster("", "a:stopped b", &[("failover", json!({"leader": "a", "member": "b"}))]));
+    b.sees(1, cluster("b", "a:stopped b:starting", &[("failover", json!({"member": "b"}))]));
+    assert_eq!(b.sees(1, promoted("a b", "r")), "switchover");
+}
+
+#[test]
 fn the_former_leaders_return_settles_the_loss() {
     let mut b = Watcher::new();
     b.sees(100, None);

@@ -136,3 +136,30 @@ fn files_with_which_a_server_would_not_start_or_connect_are_found() {
         hosts.wait_until_healthy(WITNESS);
     });
 }
+
+#[test]
+#[ignore = "make test-all"]
+fn a_takeover_from_an_outdated_store_does_not_claim_to_have_lost_nothing() {
+    Hosts::with_a_past(|mut hosts| {
+        let (leader, replica) = roles(&hosts);
+        commit(&hosts, leader, "create table kept ()");
+        // Its voter's last `/sync` lists it.
+        hosts.wait_for_replicas(replica, 1);
+        hosts.cluster.kill_host(replica);
+        commit(&hosts, leader, "create table if not exists missed ()");
+        hosts.cluster.kill_host(leader);
+        hosts.cluster.kill_host(WITNESS);
+        hosts.succeeds(replica, "printf 'main\\nYes I am aware\\n' | tamadactl store recover");
+        let logged = hosts.cluster.log(replica).len();
+        hosts.start(replica);
+        let event = wait("the failover is recorded", || {
+            hosts.cluster.log(replica)[logged..]
+                .lines()
+                .find(|line| line.contains("event: failover "))
+                .map(str::to_owned)
+        });
+        assert!(event.contains("may have lost"), "{event}");
+        commit(&hosts, replica, "insert into kept default values");
+        assert!(hosts.run(replica, "psql -Xc 'table missed'").unwrap_err().contains("does not exist"));
+    });
+}
