@@ -18,6 +18,8 @@ pub struct Report {
     /// The role to show when PostgreSQL cannot be queried.
     pub role: Role,
     pub postgres: Option<Arc<PostgresFacts>>,
+    /// An HA cycle has probed PostgreSQL and tried to read the DCS. A health check can fill `postgres` before that.
+    pub has_observed: bool,
     /// The cluster as last read; `None` before the first read.
     pub cluster: Option<Arc<Cluster>>,
     /// When that read was sent.

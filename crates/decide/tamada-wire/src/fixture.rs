@@ -136,6 +136,7 @@ fn report(name: &str, role: Role, facts: PostgresFacts) -> Report {
         guard: None,
         action: None,
         failed_reinitialize: None,
+        has_observed: true,
         next_cycle: now(),
         status_message: "no action. I am (a), the leader with the lock".into(),
         diagnosis: tamada_model::Diagnosis::new(

@@ -32,7 +32,7 @@ impl<D: AgentHandle> Server<D> {
         if route.kind != Kind::Change || *route == routes::Failsafe::ROUTE {
             return Ok(());
         }
-        match timeout(REPLY_TIMEOUT, self.agent.reports().wait_for(|report| report.postgres.is_some())).await {
+        match timeout(REPLY_TIMEOUT, self.agent.reports().wait_for(|report| report.has_observed)).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) | Err(_) => Err(ApiResponse::text(StatusCode::SERVICE_UNAVAILABLE, "the agent has not started")),
         }

@@ -72,7 +72,7 @@ async fn the_allowlist_admits_only_listed_addresses() {
 
 #[tokio::test]
 async fn a_change_waits_until_the_agent_knows_the_members() {
-    let just_started = Report { cluster: None, cluster_seen_at: None, postgres: None, ..fixture::leader() };
+    let just_started = Report { cluster: None, cluster_seen_at: None, has_observed: false, ..fixture::leader() };
     assert_eq!(post_failsafe(just_started.clone(), &[], false).await, "502 page");
     let server = start_with(just_started, tamada_model::RestApiConfig { allowlist_include_members: true, ..config() });
     assert!(server.get("/cluster").await.starts_with("HTTP/1.0 503 "));

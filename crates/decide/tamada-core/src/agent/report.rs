@@ -47,6 +47,7 @@ pub fn report(inputs: &ReportInputs<'_>) -> Report {
         stall: inputs.seen.and_then(|seen| stall::of(&seen.postgres, settings)).cloned(),
         role: inputs.seen.map_or(Role::Uninitialized, |seen| seen.postgres.role),
         postgres: inputs.seen.map(|seen| seen.postgres.clone()),
+        has_observed: inputs.seen.is_some(),
         cluster: inputs.last_read.map(|reading| reading.cluster.clone()),
         cluster_seen_at: inputs.last_read.map(|reading| reading.requested_at),
         dcs_last_seen: inputs.last_read.map_or(Wall::default(), |reading| reading.received_at),
