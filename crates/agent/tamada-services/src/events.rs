@@ -183,7 +183,8 @@ impl Service for Recorder {
     async fn round(&mut self, service::Input { report, .. }: &service::Input) -> Round {
         let Self { shared, detector } = self;
         detector.on_renewal(shared.context.dcs.last_renewal());
-        if shared.embedded_store.as_ref().is_some_and(tamada_raft::Client::is_being_recovered) {
+        // `store recover` invites the former voters, which every node can see.
+        if shared.embedded_store.as_ref().is_some_and(tamada_raft::Client::has_invitations) {
             detector.on_recovered_store();
         }
         shared.peers.send_if_modified(|peers| peers.update(report));

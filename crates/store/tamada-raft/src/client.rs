@@ -270,10 +270,9 @@ impl Client {
         }
     }
 
-    /// Whether `store recover` made the store from this process's node, and a former voter has neither joined nor been
-    /// removed since. Sends no request.
-    pub fn is_being_recovered(&self) -> bool {
-        matches!(&self.0, Backend::Local(node, _) if node.awaits_former_voters())
+    /// Whether the node in this process knows of one that is invited and has not joined. Sends no request.
+    pub fn has_invitations(&self) -> bool {
+        matches!(&self.0, Backend::Local(node, _) if node.has_invitations())
     }
 
     pub async fn status(&self, timeout: Duration) -> Result<StoreStatus, StoreError> {

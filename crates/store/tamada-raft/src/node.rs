@@ -117,8 +117,8 @@ impl LocalNode {
         self.node.is_excluded() && self.node.join_error().is_some()
     }
 
-    pub fn awaits_former_voters(&self) -> bool {
-        !self.node.awaited_former_voters().is_empty()
+    pub fn has_invitations(&self) -> bool {
+        !self.node.machine.invited().is_empty()
     }
 
     pub fn problem(&self) -> Option<String> {

@@ -115,7 +115,7 @@ impl Detector {
         self.leaders.last_sign.renewal = renewal;
     }
 
-    /// The keys of the next step come from one voter's copy, which may lack the last leader's writes.
+    /// The store may have been recovered from one voter's copy, which can lack the last leader's writes.
     pub fn on_recovered_store(&mut self) {
         self.leaders.distrust_keys();
     }

@@ -104,11 +104,7 @@ impl Node {
                  If it is lost for good, run `tamadactl store remove {address}`"
             )
         };
-        self.awaited_former_voters().iter().map(warning).collect()
-    }
-
-    pub(super) fn awaited_former_voters(&self) -> Vec<String> {
         let (former, invited) = (self.disk.identity().former_partners, self.machine.invited());
-        former.into_iter().filter(|address| invited.contains(address)).collect()
+        former.iter().filter(|address| invited.contains(*address)).map(warning).collect()
     }
 }

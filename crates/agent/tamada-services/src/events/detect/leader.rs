@@ -129,8 +129,9 @@ impl Tracker {
         self.unrecorded.first().map(|change| &change.from).or(self.leader.as_ref())
     }
 
+    /// A leader that this agent has seen at work has brought them up to date.
     pub fn distrust_keys(&mut self) {
-        self.handover.has_stale_keys = true;
+        self.handover.has_stale_keys |= self.last_sign.at().is_none();
     }
 
     pub fn is_waiting(&self) -> bool {

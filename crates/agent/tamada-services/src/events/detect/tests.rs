@@ -233,14 +233,16 @@ fn no_loss_is_claimed_only_with_proof() {
 fn the_keys_of_a_recovered_store_prove_nothing() {
     let sync = ("sync", json!({"leader": "a", "sync_standby": "b"}));
     for key in [sync, ("status", json!({"optime": 7, "timeline": 1, "ended": true}))] {
-        for (is_recovered, text) in [(false, "lost no acknowledged commit"), (true, "may have lost the last commits")] {
+        for (is_recovered, has_renewed, is_proven) in [(false, false, true), (true, false, false), (true, true, true)] {
             let mut b = Watcher::new();
+            b.detector.on_renewal(has_renewed.then(|| ("a".into(), Mono::new(Duration::from_secs(100)))));
+            b.sees(1, cluster("a", "a b", &[]));
             if is_recovered {
                 b.detector.on_recovered_store();
             }
             b.sees(1, cluster("", "b", std::slice::from_ref(&key)));
             b.sees(1, promoted("b", "r"));
-            assert!(b.last_text().contains(text), "{}", b.last_text());
+            assert_eq!(b.last_text().contains("lost no acknowledged commit"), is_proven, "{}", b.last_text());
         }
     }
 }
