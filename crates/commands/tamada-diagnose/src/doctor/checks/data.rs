@@ -32,7 +32,9 @@ pub fn overdue_archiving(name: &str, failed: Option<&str>, files: u64, waited: D
 
 pub fn archiving(input: &Input<'_>, findings: &mut Findings) -> String {
     let (keys, mut archivers) = (&input.cluster.keys, Vec::new());
-    let is_withheld = ownership(keys, &BackupTasks::of(keys)).is_some_and(|own| own.withheld);
+    let cause = ownership(keys, &BackupTasks::of(keys))
+        .filter(|own| own.withheld)
+        .map(|own| if own.conflict().is_some() { Code::StanzaConflict } else { Code::StanzaPending });
     let members = input.each(findings, |member| {
         let server = server(member)?;
         Ok((server, host(member)?.archive_backlog.as_ref().map_err(String::clone)?, member.facts.sent_at))
@@ -49,8 +51,8 @@ pub fn archiving(input: &Input<'_>, findings: &mut Findings) -> String {
         let Some(waited) = backlog.oldest_at.map(|oldest| elapsed(oldest, now)) else { continue };
         let overdue = overdue_archiving(name, server.failed_archive.as_deref(), backlog.files, waited);
         let Some((status, message)) = overdue else { continue };
-        let hint = if is_withheld {
-            "the agent keeps the stanza closed; follow the hint for stanza-pending or stanza-conflict".to_owned()
+        let hint = if let Some(cause) = cause {
+            format!("the agent holds the WAL back; follow the hint for {}", cause.text())
         } else {
             format!("PostgreSQL's log on {name} has the output of archive_command; pg_wal grows until it succeeds")
         };
