@@ -19,6 +19,24 @@ const DELAY_ONE_QUERY: &str = "begin;
     end $$;
     rollback";
 
+/// A query that is under way would time out meanwhile, and the agent would then report an unknown state.
+fn freeze_between_queries(cluster: &TestCluster, member: usize) {
+    wait("the agent is frozen while its sessions are idle", || {
+        let before = cluster.sql(member, "select now() - interval '200 ms'").ok()?;
+        cluster.freeze_agent(member);
+        wait("the agent is frozen", || is_frozen(cluster.members[member].agent_pid()?).then_some(()));
+        let all_idle = format!(
+            "select bool_and(state = 'idle' and state_change < '{before}') from pg_stat_activity \
+             where application_name like 'Patroni %'"
+        );
+        let is_idle = cluster.sql(member, &all_idle).is_ok_and(|answer| answer == "t");
+        if !is_idle {
+            cluster.thaw_agent(member);
+        }
+        is_idle.then_some(())
+    });
+}
+
 #[test]
 fn a_switchover_and_doctor_wait_for_slow_responses() {
     let mut cluster = TestCluster::new(DcsKind::Etcd, 2);
@@ -41,8 +59,7 @@ fn a_switchover_and_doctor_wait_for_slow_responses() {
     });
 
     let switch_over_slowly = |meanwhile: &dyn Fn()| {
-        cluster.freeze_agent(candidate);
-        wait("the agent is frozen", || is_frozen(cluster.members[candidate].agent_pid()?).then_some(()));
+        freeze_between_queries(&cluster, candidate);
         let response = cluster.start_switchover(leader, candidate);
         assert_eq!(poll_for(Duration::from_secs(3), || response.try_recv().ok()), None);
         meanwhile();
