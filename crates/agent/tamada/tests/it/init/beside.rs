@@ -98,7 +98,10 @@ fn a_copy_goes_when_it_is_incomplete_expired_or_in_the_way() {
         let doctor = hosts.run(0, "tamadactl doctor").unwrap_or_else(|output| output);
         assert!(doctor.contains("restored-copy") && doctor.contains("the last backup ended"), "{doctor}");
         hosts.cluster.kill_host(host);
+        let logged = hosts.cluster.log(host).len();
         hosts.start(host);
+        // Its former key may still say that it streams.
+        wait("the new agent follows", || hosts.cluster.log(host)[logged..].find("following a leader"));
         roles(&hosts);
         hosts.succeeds(0, "tamadactl pitr --beside --resume");
         hosts.switch_over(0);
