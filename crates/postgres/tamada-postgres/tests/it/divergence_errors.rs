@@ -5,7 +5,7 @@ use std::time::Instant;
 use tamada_model::*;
 
 use crate::node::{Node, PROMOTE, TIMEOUT, document, fast_stop};
-use crate::rewind::{compared, diverged, rewind_from};
+use crate::rewind::{compared, diverged, rewind_from, until_diverged};
 
 async fn divergence(node: &Node, leader: &Node) -> Divergence {
     node.postgres.histories().divergence(&leader.upstream(), TIMEOUT).await
@@ -106,6 +106,7 @@ async fn a_standby_that_crashed_is_started_and_stopped_before_it_is_rewound() {
 
     let start = |upstream| Job::StartStandby { upstream, role: Role::Replica, timeout: None };
     assert_eq!(c.run(start(Upstream::None)).await, JobEnd::Done);
+    until_diverged(&c, &b).await;
     assert_eq!(c.run(rewind_from(&b)).await, JobEnd::Done);
     assert_eq!(c.run(start(b.upstream())).await, JobEnd::Done);
     c.until("it streams", Node::streams).await;

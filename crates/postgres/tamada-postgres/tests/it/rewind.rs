@@ -32,6 +32,12 @@ pub async fn compared(node: &Node, leader: &Node) -> Comparison {
     }
 }
 
+/// A crashed standby accepts connections before it has replayed past the fork. The agent rewinds it only after that.
+pub async fn until_diverged(standby: &Node, leader: &Node) {
+    let found = compared(standby, leader).await;
+    assert!(Some(found.local_lsn) > found.leader_history.as_ref().unwrap().last_fork(), "{found:?}");
+}
+
 #[tokio::test]
 async fn diverged_primary_is_rewound_and_follows() {
     let (mut a, b) = diverged().await;
@@ -624,6 +630,7 @@ async fn data_without_a_checkpoint_on_its_timeline_is_rewound() {
     assert!(c.postgres.histories().checkpoint_after_promote().await.unwrap());
     c.make_slot(&b).await;
 
+    until_diverged(&b, &c).await;
     assert_eq!(b.run(rewind_from(&c)).await, JobEnd::Done);
     assert_eq!(b.run(start(c.upstream())).await, JobEnd::Done);
     b.replays_all_of(&c).await;
