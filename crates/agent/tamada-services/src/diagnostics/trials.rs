@@ -35,7 +35,13 @@ struct Upstream {
 struct Round {
     layers: Weak<Layers>,
     upstreams: Vec<Upstream>,
+    results: Results,
+}
+
+#[derive(Clone)]
+struct Results {
     trials: Trials,
+    is_stanza_closed: bool,
 }
 
 #[derive(Default)]
@@ -54,23 +60,23 @@ impl Runner {
         let upstreams = upstreams(report);
         let reuse = |round: &Round| {
             let is_unchanged = round.upstreams == upstreams && round.layers.ptr_eq(&Arc::downgrade(layers));
-            if is_unchanged { reuse_time(&round.trials, inquiry) } else { Duration::ZERO }
+            if is_unchanged { reuse_time(&round.results, inquiry) } else { Duration::ZERO }
         };
         let round = async {
-            let trials = run(postgres, report, &upstreams, layers.checked.postgres.use_pg_rewind).await;
-            Round { layers: Arc::downgrade(layers), upstreams: upstreams.clone(), trials }
+            let results = run(postgres, report, &upstreams, layers.checked.postgres.use_pg_rewind).await;
+            Round { layers: Arc::downgrade(layers), upstreams: upstreams.clone(), results }
         };
-        self.0.get(reuse, Box::pin(round)).await.trials
+        self.0.get(reuse, Box::pin(round)).await.results.trials
     }
 }
 
-fn reuse_time(trials: &Trials, inquiry: Inquiry) -> Duration {
+fn reuse_time(Results { trials, is_stanza_closed }: &Results, inquiry: Inquiry) -> Duration {
     let of_trial = |trial: &Trial| {
         let is_repeated = inquiry == Inquiry::SlowDiagnostics && trial.verdict == Verdict::Unknown;
         let is_lasting = matches!(trial.verdict, Verdict::Passed | Verdict::Off | Verdict::Unsupported);
         if is_repeated || inquiry == Inquiry::FreshDiagnostics {
             Duration::ZERO
-        } else if is_lasting && trial.detail != ArchiveTrial::CLOSED_STANZA {
+        } else if is_lasting && !is_stanza_closed {
             REUSE
         } else {
             REUSE_FAILED
@@ -93,7 +99,7 @@ fn upstreams(report: &Report) -> Vec<Upstream> {
         .collect()
 }
 
-async fn run(postgres: &Postgres, report: &Report, upstreams: &[Upstream], rewinds: bool) -> Trials {
+async fn run(postgres: &Postgres, report: &Report, upstreams: &[Upstream], rewinds: bool) -> Results {
     let others = upstreams.iter().filter(|upstream| upstream.name != report.name.as_str());
     let logins = join_all(others.map(|upstream| log_in(postgres, upstream, rewinds)));
     let mut hba_needs_reload = false;
@@ -112,14 +118,17 @@ async fn run(postgres: &Postgres, report: &Report, upstreams: &[Upstream], rewin
         Err(error) => Trial::new(Verdict::Unknown, error.with_causes()),
     };
     let logins = logins.concat();
+    let is_stanza_closed = matches!(archiving, Ok(ArchiveTrial::StanzaClosed));
     let archiving = match archiving {
         Ok(ArchiveTrial::Passed) => Trial::new(Verdict::Passed, ""),
         Ok(ArchiveTrial::Off) => Trial::new(Verdict::Off, "archive_mode is off"),
         Ok(ArchiveTrial::Unsupported(reason)) => Trial::new(Verdict::Unsupported, reason),
+        Ok(ArchiveTrial::StanzaClosed) => Trial::new(Verdict::Unsupported, "another cluster may own the stanza"),
         Ok(ArchiveTrial::Failed(error)) => Trial::new(Verdict::Failed, error),
         Err(error) => Trial::new(Verdict::Unknown, error.with_causes()),
     };
-    Trials { logins, archiving, hba_needs_reload, start: Some(start), uses_peer: needs_peer.unwrap_or(false) }
+    let uses_peer = needs_peer.unwrap_or(false);
+    Results { trials: Trials { logins, archiving, hba_needs_reload, start: Some(start), uses_peer }, is_stanza_closed }
 }
 
 async fn log_in(postgres: &Postgres, upstream: &Upstream, rewinds: bool) -> Vec<Login> {
@@ -165,14 +174,14 @@ mod tests {
 
     #[test]
     fn a_closed_stanza_is_tried_again_as_soon_as_a_failure() {
-        let reuse = |verdict, detail: &str| {
-            let archiving = Trial::new(verdict, detail);
+        let reuse = |verdict, is_stanza_closed| {
+            let archiving = Trial::new(verdict, "");
             let trials =
                 Trials { logins: Vec::new(), archiving, hba_needs_reload: false, start: None, uses_peer: false };
-            reuse_time(&trials, Inquiry::FullDiagnostics)
+            reuse_time(&Results { trials, is_stanza_closed }, Inquiry::FullDiagnostics)
         };
-        assert_eq!(reuse(Verdict::Unsupported, "only PostgreSQL can run an archive_library"), REUSE);
-        assert_eq!(reuse(Verdict::Unsupported, ArchiveTrial::CLOSED_STANZA), REUSE_FAILED);
-        assert_eq!(reuse(Verdict::Failed, "no space left"), REUSE_FAILED);
+        assert_eq!(reuse(Verdict::Unsupported, false), REUSE);
+        assert_eq!(reuse(Verdict::Unsupported, true), REUSE_FAILED);
+        assert_eq!(reuse(Verdict::Failed, false), REUSE_FAILED);
     }
 }

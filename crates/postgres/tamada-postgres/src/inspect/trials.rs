@@ -44,12 +44,9 @@ pub enum ArchiveTrial {
     Off,
     /// The text says why it cannot be tried.
     Unsupported(&'static str),
+    /// It cannot be tried while another cluster may own the stanza, which usually ends by itself.
+    StanzaClosed,
     Failed(String),
-}
-
-impl ArchiveTrial {
-    /// Unlike the other reasons for `Unsupported`, it usually ends by itself.
-    pub const CLOSED_STANZA: &str = "another cluster may own the stanza";
 }
 
 /// The login has just read the key, so its disk responds.
@@ -116,7 +113,7 @@ impl Inspector {
             FILE_MISSING if error.contains(NO_SEGMENT) => self.check_write_access(&line, &log, timeout).await?,
             FILE_MISSING if error.is_empty() => ArchiveTrial::Unsupported("archive_command turns off pgBackRest's log"),
             STOPPED if self.files.run_quick(|config| Ok(pgbackrest::is_stanza_closed(config))).await? => {
-                ArchiveTrial::Unsupported(ArchiveTrial::CLOSED_STANZA)
+                ArchiveTrial::StanzaClosed
             }
             0 => ArchiveTrial::Unsupported("pgBackRest skipped the file, as it does beyond archive-push-queue-max"),
             code => {
