@@ -6,7 +6,7 @@ use tamada_model::{PeerResponse, WalBytes, rough_duration};
 use tamada_wire::backup_tasks::BackupTasks;
 use tamada_wire::diagnostics::{Slot, Trial, Verdict};
 
-use super::{Input, elapsed, host, server, trials};
+use super::{Input, elapsed, host, server, stanza, trials};
 use crate::backups::ownership;
 use crate::doctor::finding::{Code, Findings, Severity};
 use crate::doctor::observe::{MemberFacts, Repository};
@@ -32,9 +32,7 @@ pub fn overdue_archiving(name: &str, failed: Option<&str>, files: u64, waited: D
 
 pub fn archiving(input: &Input<'_>, findings: &mut Findings) -> String {
     let (keys, mut archivers) = (&input.cluster.keys, Vec::new());
-    let cause = ownership(keys, &BackupTasks::of(keys))
-        .filter(|own| own.withheld)
-        .map(|own| if own.conflict().is_some() { Code::StanzaConflict } else { Code::StanzaPending });
+    let cause = ownership(keys, &BackupTasks::of(keys)).filter(|own| own.withheld).map(stanza::code);
     let members = input.each(findings, |member| {
         let server = server(member)?;
         Ok((server, host(member)?.archive_backlog.as_ref().map_err(String::clone)?, member.facts.sent_at))

@@ -1,22 +1,28 @@
 //! The findings about which cluster owns the stanza, and about an isolated copy.
 
 use tamada_wire::backup_tasks::BackupTasks;
+use tamada_wire::stanza::Ownership;
 
 use super::Input;
 use crate::backups;
 use crate::doctor::finding::{Code, Findings, Severity};
 
+/// The code of the finding about a stanza that is not this cluster's alone.
+pub fn code(own: &Ownership) -> Code {
+    if own.rival.is_some() { Code::StanzaConflict } else { Code::StanzaPending }
+}
+
 pub fn ownership(input: &Input<'_>, tasks: &BackupTasks, findings: &mut Findings) {
     let Some(own) = backups::ownership(&input.cluster.keys, tasks) else { return };
     if let Some(conflict) = own.conflict() {
-        findings.add_as_event(Code::StanzaConflict, conflict).hint(own.remedy(input.scope));
+        findings.add_as_event(code(own), conflict).hint(own.remedy(input.scope));
     } else if let Some(error) = &own.owner_error {
         let message = format!("archiving waits until the stanza's owner is known: {error}");
-        findings.add(Severity::Warning, Code::StanzaPending, message).hint("fix the cause; pg_wal grows until then");
+        findings.add(Severity::Warning, code(own), message).hint("fix the cause; pg_wal grows until then");
     } else if own.withheld {
         let message = "archiving waits to see whether another cluster still uses the stanza";
         let hint = "this takes about 90 s, and needs a repository that this cluster can write to";
-        findings.add(Severity::Warning, Code::StanzaPending, message).hint(hint);
+        findings.add(Severity::Warning, code(own), message).hint(hint);
     }
     if let Some(error) = &own.record_error {
         let message = format!("the leader cannot store the cluster's settings in the backup repository: {error}");
