@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use crate::cluster::{TestCluster, poll_for, wait};
 use crate::dcs::DcsKind;
-use crate::processes::is_frozen;
 
 /// Locks a view that only the diagnostics read, until a second session waits for it. `LOCK` would also lock the view's
 /// tables, which every login needs.
@@ -23,17 +22,11 @@ const DELAY_ONE_QUERY: &str = "begin;
 fn freeze_between_queries(cluster: &TestCluster, member: usize) {
     wait("the agent is frozen while its sessions are idle", || {
         let before = cluster.sql(member, "select now() - interval '200 ms'").ok()?;
-        cluster.freeze_agent(member);
-        wait("the agent is frozen", || is_frozen(cluster.members[member].agent_pid()?).then_some(()));
         let all_idle = format!(
             "select bool_and(state = 'idle' and state_change < '{before}') from pg_stat_activity \
              where application_name like 'Patroni %'"
         );
-        let is_idle = cluster.sql(member, &all_idle).is_ok_and(|answer| answer == "t");
-        if !is_idle {
-            cluster.thaw_agent(member);
-        }
-        is_idle.then_some(())
+        cluster.try_to_freeze_agent(member, || cluster.sql(member, &all_idle).is_ok_and(|answer| answer == "t"))
     });
 }
 

@@ -371,6 +371,17 @@ impl TestCluster {
         self.members[index].agent_pid().into_iter().for_each(|agent| signal(agent, rustix::process::Signal::STOP));
     }
 
+    /// Freezes all threads of the agent, and thaws them again unless `is_good_moment`.
+    pub fn try_to_freeze_agent(&self, index: usize, is_good_moment: impl FnOnce() -> bool) -> Option<()> {
+        self.freeze_agent(index);
+        wait("the agent is frozen", || crate::processes::is_frozen(self.members[index].agent_pid()?).then_some(()));
+        if is_good_moment() {
+            return Some(());
+        }
+        self.thaw_agent(index);
+        None
+    }
+
     pub fn thaw_agent(&self, index: usize) {
         self.members[index].agent_pid().into_iter().for_each(|agent| signal(agent, rustix::process::Signal::CONT));
     }

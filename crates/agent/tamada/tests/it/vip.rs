@@ -17,7 +17,6 @@ use serde_json::json;
 use crate::cluster::{SHORT_TTL, TestCluster, Timing, pg_bin, wait};
 use crate::dcs::DcsKind;
 use crate::guard::guards;
-use crate::processes::is_frozen;
 use crate::testbed::Testbed;
 use crate::testbed::namespaces::with_machines;
 use owners::{Owners, ip_output};
@@ -95,13 +94,7 @@ fn freeze_between_renewals(cluster: &TestCluster, member: usize) {
     wait("the agent is frozen between two renewals", || {
         read("stat").find(") S ")?;
         let call = read("syscall");
-        cluster.freeze_agent(member);
-        wait("all its threads have stopped", || is_frozen(agent).then_some(()));
-        if read("syscall") != call {
-            cluster.thaw_agent(member);
-            return None;
-        }
-        Some(())
+        cluster.try_to_freeze_agent(member, || read("syscall") == call)
     });
 }
 
