@@ -8,7 +8,7 @@ use tamada_model::{BasicAuth, Reply, Report, Secret};
 use tamada_wire::fixture;
 use tokio::time::timeout;
 
-use crate::harness::{TIMEOUT, config, start_with};
+use crate::harness::{TIMEOUT, config, read_to_end, start, start_with, summary};
 
 #[tokio::test]
 async fn writes_require_the_password() {
@@ -86,6 +86,18 @@ async fn a_change_waits_until_the_agent_knows_the_members() {
         ..fixture::leader()
     });
     assert_eq!(pending.await, "412 leader name does not match");
+}
+
+#[tokio::test]
+async fn a_change_is_refused_if_the_first_cycle_takes_a_minute() {
+    let mut server = start(Report { has_observed: false, ..fixture::leader() });
+    let mut stream = server.send_until_it_waits("POST /reload HTTP/1.0\r\n\r\n").await;
+    tokio::time::pause();
+    tokio::time::advance(Duration::from_secs(60)).await;
+    tokio::time::resume();
+    let response = timeout(TIMEOUT, read_to_end(&mut stream)).await.expect("the wait has ended").unwrap();
+    assert_eq!(summary(&response), "503 the agent has not started");
+    assert!(server.requests.try_recv().is_err(), "the agent does not get it later");
 }
 
 #[tokio::test]

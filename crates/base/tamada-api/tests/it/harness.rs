@@ -93,6 +93,19 @@ impl TestServer {
         Report::clone(&self.agent.report())
     }
 
+    /// Sends a request, and returns when the server has begun to wait for the agent's next report.
+    pub async fn send_until_it_waits(&self, request: &str) -> TcpStream {
+        let mut stream = TcpStream::connect(self.address).await.expect("a connection");
+        stream.write_all(request.as_bytes()).await.expect("the request is sent");
+        let waits = async {
+            while self.agent.reports.receiver_count() == 0 {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+        };
+        timeout(TIMEOUT, waits).await.expect("the server waits");
+        stream
+    }
+
     pub fn set_catalog(&self, catalog: Catalog) {
         self.agent.catalog.set(catalog).expect("it is set once");
     }
