@@ -186,7 +186,17 @@ impl Node {
         primary.make_slot(&node).await;
         assert_eq!(node.run(clone_from(primary)).await, JobEnd::Done);
         node.until("it streams", Node::streams).await;
+        primary.standbys_catch_up().await;
         node
+    }
+
+    /// A clone writes a checkpoint and ends the segment. An earlier standby that is promoted without this WAL would fork
+    /// before the clone's first record.
+    async fn standbys_catch_up(&self) {
+        let end = self.probe().await.probe.live().expect("it runs").wal_position();
+        let has_it = |sender: &WalSender| sender.is_logical || sender.flushed >= Some(end);
+        let have_it = |live: &Live| live.replication.iter().all(has_it);
+        self.until("its standbys have all WAL", |facts| facts.probe.live().is_some_and(have_it)).await;
     }
 
     pub async fn make_slot(&self, other: &Node) {
@@ -315,8 +325,23 @@ impl Node {
 
     /// Everything PostgreSQL logged.
     pub fn log(&self) -> String {
+        let started = Instant::now();
+        while self.has_busy_logger() {
+            assert!(started.elapsed() < TIMEOUT, "the logger does not catch up");
+            std::thread::yield_now();
+        }
         let files = std::fs::read_dir(self.dir.join("log")).into_iter().flatten().flatten();
         files.map(|file| std::fs::read_to_string(file.path()).unwrap_or_default()).collect()
+    }
+
+    /// A message wakes the logger, which sleeps again only when it has written everything.
+    fn has_busy_logger(&self) -> bool {
+        std::fs::read_dir("/proc").unwrap().flatten().map(|entry| entry.path()).any(|process| {
+            let read = |file| std::fs::read_to_string(process.join(file)).unwrap_or_default();
+            std::fs::read_link(process.join("cwd")).is_ok_and(|cwd| cwd == self.config.data_dir)
+                && read("cmdline").contains("logger")
+                && !read("stat").contains(") S ")
+        })
     }
 }
 
