@@ -55,6 +55,8 @@ async fn diverged_standby_acknowledges_no_commits() {
     while b.sql("SHOW synchronous_standby_names").await.as_deref() != Some("a") {
         assert!(started.elapsed() < TIMEOUT);
     }
+    // Commits wait only once the checkpointer has loaded the parameter too.
+    b.sql("CHECKPOINT").await;
     assert_eq!(b.run(PROMOTE).await, JobEnd::Done);
     b.make_slot(&a).await;
     let client = b.connect().await;
