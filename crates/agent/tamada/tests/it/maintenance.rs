@@ -29,10 +29,11 @@ fn assert_all_have(cluster: &TestCluster, parameter: &str, value: &str) {
 }
 
 /// `a` is the leader.
-fn two_members() -> TestCluster {
+fn two_members(settings_of_b: &str) -> TestCluster {
     let mut cluster = TestCluster::new(DcsKind::Etcd, 2);
     cluster.start(0);
     cluster.wait_for_cluster(0);
+    cluster.write_configuration(1, settings_of_b);
     cluster.start(1);
     cluster.wait_for_cluster(1);
     cluster
@@ -40,7 +41,8 @@ fn two_members() -> TestCluster {
 
 #[test]
 fn a_rolling_restart_raises_and_lowers_limits() {
-    let cluster = two_members();
+    // After the switchover, `a` streams from `b` before that is promoted.
+    let cluster = two_members("  pre_promote: sleep 2");
     let known = cluster.sql(0, "select name from pg_settings where context = 'postmaster'").unwrap();
     assert_eq!(known.lines().find(|name| !needs_restart(name)), None);
 
@@ -94,7 +96,7 @@ fn a_rolling_restart_raises_and_lowers_limits() {
 #[test]
 #[ignore = "make test-all"]
 fn a_rolling_restart_stops_when_the_replica_that_it_waits_for_takes_over() {
-    let cluster = two_members();
+    let cluster = two_members("");
     // `b` streams until its restart, and never again.
     wait("b streams", || (cluster.status(1)?["replication_state"] == "streaming").then_some(()));
     cluster.sql(0, "alter role replicator nologin").unwrap();
@@ -123,7 +125,7 @@ fn a_rolling_restart_stops_when_the_replica_that_it_waits_for_takes_over() {
 
 #[test]
 fn failures_are_quoted_to_the_caller() {
-    let cluster = two_members();
+    let cluster = two_members("");
     let restart_fails_with = |quote: &str| {
         let output = ctl(&cluster, "restart test b --force", 1);
         let body = "status code=503, (restart failed)\n";

@@ -15,7 +15,7 @@ use tamada_api::client::{Request, Response};
 use tamada_api::routes;
 use tamada_model::document::boolean;
 use tamada_model::restart_parameters::LimitChange;
-use tamada_model::{Action, CandidateRule, MemberName, PendingRestart};
+use tamada_model::{Action, CandidateRule, MemberName, PendingRestart, Role};
 use tamada_wire::rest::MemberStatus;
 
 use crate::claim;
@@ -287,6 +287,7 @@ impl Rolling<'_> {
                 self.check_replicas_have_raised(ctx).await?;
                 let old = self.status(ctx, self.leader).await?;
                 let successor = self.switch_over(ctx).await?;
+                self.wait_for_promotion(ctx, &successor).await?;
                 let status = self.wait_for_new_postmaster(ctx, self.leader, &old).await?;
                 self.check_applied(self.leader, &status, Pass::Only)?;
                 self.wait_for_replicas(ctx, &successor).await
@@ -398,6 +399,15 @@ impl Rolling<'_> {
             Some((name, _)) => Err(format!("{name} does not run with the raised limits yet")),
             None => Ok(()),
         }
+    }
+
+    /// A switchover is reported when the successor has the lock, and replicas stream from it even before its promotion.
+    async fn wait_for_promotion(&self, ctx: &mut Context, successor: &MemberName) -> Result<(), String> {
+        let check = |now: &MemberStatus| {
+            let leads = matches!(now.role(), Some(Role::Primary | Role::StandbyLeader));
+            leads.then_some(()).ok_or_else(|| "has not been promoted".to_owned())
+        };
+        self.wait_unless_replaced(ctx, successor, successor, check).await.map(drop)
     }
 
     async fn wait_for_replay(&self, ctx: &mut Context, name: &MemberName) -> Result<(), String> {
