@@ -58,7 +58,9 @@ impl Slots {
                 let Some(leader) = leader else { return Ok(false) };
                 self.slot_copies(|copies| copies.proofs.follow(&leader.name, feedback_slot.as_deref()));
                 let is_ready = |slot: &LogicalSlot| {
-                    self.slot_copies(|copies| copies.proofs.is_proven(&slot.name)) && is_here(&existing, slot)
+                    let name = &slot.name;
+                    self.slot_copies(|copies| copies.proofs.is_proven(name) && !copies.awaiting_hold.contains(name))
+                        && is_here(&existing, slot)
                 };
                 if !self.has_native_slot_sync() && plan.logical.iter().all(is_ready) {
                     self.slot_copies(|copies| copies.proofs.conclude(CopiedSlots::default()));
@@ -236,10 +238,8 @@ impl Slots {
                     continue;
                 }
                 (Some(ours), Some(theirs)) => {
-                    let is_proven = self.slot_copies(|copies| copies.proofs.compare(ours, theirs, feedback, replayed));
-                    if is_proven {
-                        log_proof(&ours.name, theirs.failover && self.configurator.holds_consumers());
-                    }
+                    let is_new = self.slot_copies(|copies| copies.proofs.compare(ours, theirs, feedback, replayed));
+                    self.log_proof(theirs, is_new);
                 }
                 (None, Some(theirs)) => {
                     if self.is_worth_copying(slot, theirs).await? {
@@ -336,15 +336,24 @@ impl Slots {
         let fits = most.parse::<usize>().is_ok_and(|most| slots.len() <= most);
         Ok((!fits).then(|| format!("max_replication_slots is {most}")))
     }
-}
 
-fn log_proof(name: &str, is_held: bool) {
-    match is_held {
-        true => tracing::info!("Logical slot {name} is safe to be used after a failover"),
-        false => tracing::info!(
-            "Logical slot {name} has a usable copy here; its consumer does not wait for the standbys, and can miss \
-             changes in a failover"
-        ),
+    /// Logs a new proof, and again if the leader holds the consumer only afterwards.
+    fn log_proof(&self, leaders: &Slot, is_new: bool) {
+        let (name, holds) = (&leaders.name, self.configurator.holds_consumers());
+        let is_held = holds && leaders.failover;
+        let is_corrected = self.slot_copies(|copies| {
+            let was_awaited = copies.awaiting_hold.remove(name);
+            copies.awaiting_hold.extend((holds && !is_held).then(|| name.clone()));
+            was_awaited && is_held && copies.proofs.is_proven(name)
+        });
+        if is_corrected || (is_new && is_held) {
+            tracing::info!("Logical slot {name} is safe to be used after a failover");
+        } else if is_new {
+            tracing::info!(
+                "Logical slot {name} has a usable copy here; its consumer does not wait for the standbys, and can \
+                 miss changes in a failover"
+            );
+        }
     }
 }
 

@@ -5,7 +5,7 @@ use tamada_model::*;
 
 use crate::node::{Node, PROMOTE, TIMEOUT, clone_from, document};
 
-fn wanted(name: &str, user: SlotConsumer, lsn: Option<Lsn>) -> WantedSlot {
+pub fn wanted(name: &str, user: SlotConsumer, lsn: Option<Lsn>) -> WantedSlot {
     WantedSlot { name: name.into(), consumer: user, lsn, history: ConsumerHistory::Compatible }
 }
 
