@@ -169,8 +169,13 @@ fn follow_the_quick_start(layout: Layout) {
         !hosts.succeeds(primary, &format!("ip -oneline address show to {address}")).is_empty()
             && hosts.run(other, psql).is_ok_and(|rows| rows.contains(&address))
     };
-    // With a list of hosts, libpq gives up at a standby that has not replayed the user yet.
-    wait("the client reaches the primary", || client_reaches(&hosts, leader).then_some(()));
+    if has_vip {
+        // The user must exist after the failover, although nothing here waits for its replication.
+        assert!(client_reaches(&hosts, leader));
+    } else {
+        // With a list of hosts, libpq gives up at a standby that has not replayed the user yet.
+        wait("the client reaches the primary", || client_reaches(&hosts, leader).then_some(()));
+    }
     let refusal = hosts.run(other, &psql.replace("verify-full", "disable")).unwrap_err();
     assert!(refusal.contains("no encryption"), "{refusal}");
 

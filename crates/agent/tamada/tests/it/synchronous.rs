@@ -230,8 +230,9 @@ fn strict_mode_blocks_commits_until_a_standby_returns() {
     .expect("the wait can be cancelled");
     cluster.start(other);
     cluster.wait_for_cluster(1);
-    cluster.sql(leader, "insert into t values (1)").expect("commits are acknowledged");
-    wait("the standby has the row", || cluster.sql(other, "select count(*) from t").ok().filter(|count| count == "1"));
+    let insert = "set synchronous_commit = remote_apply; insert into t values (1)";
+    cluster.sql(leader, insert).expect("commits are acknowledged");
+    assert_eq!(cluster.sql(other, "select count(*) from t").as_deref(), Ok("1"));
 }
 
 /// Unless a busy machine needs longer for the former primary's start than commits may wait.
