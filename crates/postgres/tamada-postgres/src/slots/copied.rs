@@ -20,8 +20,8 @@ pub(crate) struct SlotCopies {
     pub(super) seen_lost: BTreeSet<String>,
     /// When to try again to make a failover slot of each slot for which that has failed.
     pub(super) hold_retries: BTreeMap<String, Deadline>,
-    /// The slots whose consumer the leader has yet to make wait for the standbys.
-    pub(super) awaiting_hold: BTreeSet<String>,
+    /// The slots whose consumer did not wait for the standbys at the last comparison with the leader.
+    pub(super) unheld: BTreeSet<String>,
     /// What the data directory is known to hold. A clone or a rewind brings another member's record.
     pub(super) saved_record: Option<SlotRecord>,
     /// The pid of the backend that is advancing a logical slot.

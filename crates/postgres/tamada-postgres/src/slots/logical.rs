@@ -58,9 +58,11 @@ impl Slots {
                 let Some(leader) = leader else { return Ok(false) };
                 self.slot_copies(|copies| copies.proofs.follow(&leader.name, feedback_slot.as_deref()));
                 let is_ready = |slot: &LogicalSlot| {
-                    let name = &slot.name;
-                    self.slot_copies(|copies| copies.proofs.is_proven(name) && !copies.awaiting_hold.contains(name))
+                    let awaits_hold =
+                        self.sets_failover(plan) && self.slot_copies(|copies| copies.unheld.contains(&slot.name));
+                    self.slot_copies(|copies| copies.proofs.is_proven(&slot.name))
                         && is_here(&existing, slot)
+                        && !awaits_hold
                 };
                 if !self.has_native_slot_sync() && plan.logical.iter().all(is_ready) {
                     self.slot_copies(|copies| copies.proofs.conclude(CopiedSlots::default()));
@@ -339,12 +341,10 @@ impl Slots {
 
     /// Logs a new proof, and again if the leader holds the consumer only afterwards.
     fn log_proof(&self, leaders: &Slot, is_new: bool) {
-        let (name, holds) = (&leaders.name, self.configurator.holds_consumers());
-        let is_held = holds && leaders.failover;
+        let (name, is_held) = (&leaders.name, leaders.failover && self.configurator.holds_consumers());
         let is_corrected = self.slot_copies(|copies| {
-            let was_awaited = copies.awaiting_hold.remove(name);
-            copies.awaiting_hold.extend((holds && !is_held).then(|| name.clone()));
-            was_awaited && is_held && copies.proofs.is_proven(name)
+            let has_changed = if is_held { copies.unheld.remove(name) } else { copies.unheld.insert(name.clone()) };
+            has_changed && is_held && copies.proofs.is_proven(name)
         });
         if is_corrected || (is_new && is_held) {
             tracing::info!("Logical slot {name} is safe to be used after a failover");

@@ -324,11 +324,12 @@ impl Node {
     }
 
     /// Everything PostgreSQL logged.
+    #[expect(clippy::disallowed_methods, reason = "it polls for the event, with a deadline")]
     pub fn log(&self) -> String {
         let started = Instant::now();
         while self.has_busy_logger() {
             assert!(started.elapsed() < TIMEOUT, "the logger does not catch up");
-            std::thread::yield_now();
+            std::thread::sleep(Duration::from_millis(1));
         }
         let files = std::fs::read_dir(self.dir.join("log")).into_iter().flatten().flatten();
         files.map(|file| std::fs::read_to_string(file.path()).unwrap_or_default()).collect()
@@ -336,9 +337,10 @@ impl Node {
 
     /// A message wakes the logger, which sleeps again only when it has written everything.
     fn has_busy_logger(&self) -> bool {
+        let Ok(data_dir) = self.config.data_dir.canonicalize() else { return false };
         std::fs::read_dir("/proc").unwrap().flatten().map(|entry| entry.path()).any(|process| {
             let read = |file| std::fs::read_to_string(process.join(file)).unwrap_or_default();
-            std::fs::read_link(process.join("cwd")).is_ok_and(|cwd| cwd == self.config.data_dir)
+            std::fs::read_link(process.join("cwd")).is_ok_and(|cwd| cwd == data_dir)
                 && read("cmdline").contains("logger")
                 && !read("stat").contains(") S ")
         })
