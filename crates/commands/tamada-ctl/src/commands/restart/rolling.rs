@@ -405,9 +405,12 @@ impl Rolling<'_> {
     async fn wait_for_promotion(&self, ctx: &mut Context, successor: &MemberName) -> Result<(), String> {
         let check = |now: &MemberStatus| {
             let leads = matches!(now.role(), Some(Role::Primary | Role::StandbyLeader));
-            leads.then_some(()).ok_or_else(|| "has not been promoted".to_owned())
+            leads.then_some(()).ok_or_else(|| "is still a standby".to_owned())
         };
-        self.wait_unless_replaced(ctx, successor, successor, check).await.map(drop)
+        let promoted = self.wait_unless_replaced(ctx, successor, successor, check).await;
+        promoted
+            .map(drop)
+            .map_err(|why| format!("the promotion of {successor} did not end, and its log says why: {why}"))
     }
 
     async fn wait_for_replay(&self, ctx: &mut Context, name: &MemberName) -> Result<(), String> {
