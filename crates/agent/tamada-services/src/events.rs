@@ -183,8 +183,7 @@ impl Service for Recorder {
     async fn round(&mut self, service::Input { report, .. }: &service::Input) -> Round {
         let Self { shared, detector } = self;
         detector.on_renewal(shared.context.dcs.last_renewal());
-        // `store recover` invites the former voters, which every node can see.
-        if shared.embedded_store.as_ref().is_some_and(tamada_raft::Client::has_invitations) {
+        if shared.embedded_store.as_ref().is_some_and(tamada_raft::Client::may_be_recovered) {
             detector.on_recovered_store();
         }
         shared.peers.send_if_modified(|peers| peers.update(report));

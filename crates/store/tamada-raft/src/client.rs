@@ -270,9 +270,9 @@ impl Client {
         }
     }
 
-    /// Whether the node in this process knows of one that is invited and has not joined. Sends no request.
-    pub fn has_invitations(&self) -> bool {
-        matches!(&self.0, Backend::Local(node, _) if node.has_invitations())
+    /// Whether the node in this process has a sign of `store recover`. Sends no request.
+    pub fn may_be_recovered(&self) -> bool {
+        matches!(&self.0, Backend::Local(node, _) if node.may_be_recovered())
     }
 
     pub async fn status(&self, timeout: Duration) -> Result<StoreStatus, StoreError> {

@@ -117,8 +117,9 @@ impl LocalNode {
         self.node.is_excluded() && self.node.join_error().is_some()
     }
 
-    pub fn has_invitations(&self) -> bool {
-        !self.node.machine.invited().is_empty()
+    /// The recovered node knows it for good. The others see only that the former voters are invited.
+    pub fn may_be_recovered(&self) -> bool {
+        !self.node.disk.identity().former_partners.is_empty() || !self.node.machine.invited().is_empty()
     }
 
     pub fn problem(&self) -> Option<String> {

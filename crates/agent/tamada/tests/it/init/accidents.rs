@@ -150,6 +150,15 @@ fn a_takeover_from_an_outdated_store_does_not_claim_to_have_lost_nothing() {
         hosts.cluster.kill_host(leader);
         hosts.cluster.kill_host(WITNESS);
         hosts.succeeds(replica, "printf 'main\\nYes I am aware\\n' | tamadactl store recover");
+        // Before the takeover, the invitations are withdrawn and the agent restarts.
+        hosts.succeeds(replica, "echo 'tags: {nofailover: true}' >> etc/tamada.yml");
+        hosts.start(replica);
+        wait("the store answers", || hosts.run(replica, "tamadactl store status").ok());
+        for lost in [leader, WITNESS] {
+            hosts.succeeds(replica, &format!("tamadactl store remove --force 10.0.0.{}:2222", lost + 1));
+        }
+        hosts.cluster.stop(replica);
+        hosts.succeeds(replica, "sed -i '$d' etc/tamada.yml");
         let logged = hosts.cluster.log(replica).len();
         hosts.start(replica);
         let event = wait("the failover is recorded", || {
