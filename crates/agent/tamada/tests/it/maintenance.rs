@@ -44,7 +44,7 @@ fn two_members(settings_of_b: &str) -> TestCluster {
 fn a_rolling_restart_names_a_promotion_that_fails() {
     let cluster = two_members("  pre_promote: sh -c 'sleep 2; exit 1'");
     let output = ctl(&cluster, "restart test --rolling --all --force", 1);
-    assert_contains(&output, &["Stopped at step 2 of 2: the promotion of b did not end"]);
+    assert_contains(&output, &["Stopped at step 2 of 2: b was not promoted"]);
 }
 
 #[test]

@@ -408,9 +408,7 @@ impl Rolling<'_> {
             leads.then_some(()).ok_or_else(|| "is still a standby".to_owned())
         };
         let promoted = self.wait_unless_replaced(ctx, successor, successor, check).await;
-        promoted
-            .map(drop)
-            .map_err(|why| format!("the promotion of {successor} did not end, and its log says why: {why}"))
+        promoted.map(drop).map_err(|why| format!("{successor} was not promoted ({why}); its agent's log has the cause"))
     }
 
     async fn wait_for_replay(&self, ctx: &mut Context, name: &MemberName) -> Result<(), String> {
