@@ -206,25 +206,20 @@ async fn a_standby_logs_that_its_copy_is_safe_also_if_the_consumer_is_held_later
     })
     .await;
     let _log = tamada_log::install(&LogConfig { dir: Some(standby.dir().to_owned()), ..LogConfig::default() }).unwrap();
-    let round = async |node: &Node, plan: &SlotPlan| {
-        node.probe().await;
-        node.postgres.slots().sync_slots(plan).await.unwrap();
-        node.postgres.slots().sync_logical_slots(plan).await.unwrap();
-    };
     let (wanted, logical) = (vec![crate::slots::wanted("b", SlotConsumer::Here, None)], vec![slot("late")]);
     let mut leaders = SlotPlan { wanted, logical: logical.clone(), defers_failover_flag: true, ..SlotPlan::default() };
     let place = SlotServerRole::Standby { leader: Some(leader.member()), feedback_slot: Some("b".into()) };
     let standbys = SlotPlan { place, logical: logical.clone(), feedback: true, ..SlotPlan::default() };
-    round(&leader, &leaders).await;
-    round(&standby, &standbys).await;
+    leader.keep_slots(&leaders).await;
+    standby.keep_slots(&standbys).await;
     assert_eq!(standby.run(Job::CopySlots { from: leader.member(), slots: logical }).await, JobEnd::Done);
 
     for line in ["late has a usable copy here", "late is safe to be used"] {
         let started = std::time::Instant::now();
         while !standby.read("../patroni.log").contains(line) {
             assert!(started.elapsed() < TIMEOUT, "{line}:\n{}", standby.read("../patroni.log"));
-            round(&leader, &leaders).await;
-            round(&standby, &standbys).await;
+            leader.keep_slots(&leaders).await;
+            standby.keep_slots(&standbys).await;
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         leaders.defers_failover_flag = false;

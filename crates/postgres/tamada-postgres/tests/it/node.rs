@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 use tamada_model::*;
 use tamada_postgres::{JobHandle, Postgres, ProbeOptions};
+use tamada_process::table;
 use tamada_testing::free_port;
 
 /// Far longer than anything here takes. A test that reaches it has failed.
@@ -338,11 +339,10 @@ impl Node {
     /// A message wakes the logger, which sleeps again only when it has written everything.
     fn has_busy_logger(&self) -> bool {
         let Ok(data_dir) = self.config.data_dir.canonicalize() else { return false };
-        std::fs::read_dir("/proc").unwrap().flatten().map(|entry| entry.path()).any(|process| {
-            let read = |file| std::fs::read_to_string(process.join(file)).unwrap_or_default();
-            std::fs::read_link(process.join("cwd")).is_ok_and(|cwd| cwd == data_dir)
-                && read("cmdline").contains("logger")
-                && !read("stat").contains(") S ")
+        table::all().iter().any(|process| {
+            !process.sleeps
+                && table::working_directory(process.pid).as_ref() == Some(&data_dir)
+                && table::title(process.pid).contains("logger")
         })
     }
 }

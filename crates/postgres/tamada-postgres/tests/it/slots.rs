@@ -118,7 +118,7 @@ fn cdc(lsn: Option<Lsn>) -> LogicalSlot {
 }
 
 impl Node {
-    async fn keep_slots(&self, plan: &SlotPlan) {
+    pub async fn keep_slots(&self, plan: &SlotPlan) {
         self.probe().await;
         self.postgres.slots().sync_slots(plan).await.unwrap();
         self.probe().await;
