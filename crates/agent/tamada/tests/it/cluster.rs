@@ -617,6 +617,13 @@ impl TestCluster {
         }
     }
 
+    pub fn wait_for_replay(&self, standby: usize, lsn: &str) {
+        let has_replayed = format!("select pg_last_wal_replay_lsn() >= '{lsn}'");
+        wait(&format!("{} has replayed up to {lsn}", self.members[standby].name), || {
+            (self.sql(standby, &has_replayed).ok()? == "t").then_some(())
+        });
+    }
+
     /// Panics after [`LIMIT`]. `statement_timeout` does not make a commit fail that waits for a standby.
     pub fn sql(&self, index: usize, sql: &str) -> Result<String, String> {
         let (host, port) = (self.testbed.address(index), self.members[index].postgres.to_string());

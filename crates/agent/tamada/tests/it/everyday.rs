@@ -49,11 +49,7 @@ fn bootstrap_switchover_restart_reinit_and_pause(mut cluster: TestCluster) {
     assert_eq!(code, Some(0), "{output}");
     let third = (leader + 2) % 3;
     // The clone has ended a segment, which is more than `maximum_lag_on_failover`.
-    let has_all_wal = format!(
-        "select pg_last_wal_replay_lsn() >= '{}'",
-        cluster.sql(candidate, "select pg_current_wal_lsn()").unwrap()
-    );
-    wait("the third has caught up", || cluster.sql(third, &has_all_wal).ok().filter(|answer| answer == "t"));
+    cluster.wait_for_replay(third, &cluster.sql(candidate, "select pg_current_wal_lsn()").unwrap());
     let request = format!("{{\"candidate\":\"{}\"}}", cluster.members[third].name);
     // On a loaded machine the candidate may answer too late for the first request.
     wait("the failover is accepted", || cluster.post(third, "/failover", &request).filter(|(code, _)| *code != 412));

@@ -294,11 +294,8 @@ impl History {
 
     fn wait_for_replay(&self) {
         let end = self.sql("postgres", "select pg_current_wal_flush_lsn()");
-        let has_replayed = format!("select pg_last_wal_replay_lsn() >= '{end}'");
         for member in (0..self.cluster.members.len()).filter(|member| *member != self.primary) {
-            wait("the replica has replayed all", || {
-                (self.cluster.sql(member, &has_replayed).ok()? == "t").then_some(())
-            });
+            self.cluster.wait_for_replay(member, &end);
         }
     }
 

@@ -72,8 +72,7 @@ fn a_slot_with_a_gap_in_its_wal_is_unusable() {
         };
         let [_, segment, _] = [(); 3].map(switch);
         sql(0, "checkpoint");
-        let replayed = format!("select pg_last_wal_replay_lsn() >= '{}'", sql(0, "select pg_current_wal_lsn()"));
-        wait("the standby has the checkpoint", || (sql(1, &replayed) == "t").then_some(()));
+        cluster.wait_for_replay(1, &sql(0, "select pg_current_wal_lsn()"));
         sql(1, "checkpoint");
         let path = cluster.data_dir(index).join("pg_wal").join(segment);
         std::fs::rename(&path, path.with_extension("partial")).expect("the slot retains it");
