@@ -119,6 +119,8 @@ class Patroni(Manager):
         self._start(primary)
         wait_for("Patroni has a primary", lambda: self._request(primary, "/primary") == 200)
         self._start(cluster.other(primary))
+        # It writes the key that `edit-config` needs only after it has taken the lock.
+        wait_for("Patroni has a dynamic configuration", lambda: self._request(primary, "/config") == 200)
 
     def _read_parameters(self, member: Member) -> dict[str, str]:
         written = (self.cluster.data_dir(member.host) / "postgresql.conf").read_text()
