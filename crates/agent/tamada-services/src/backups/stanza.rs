@@ -19,7 +19,6 @@ use tamada_postgres::{PgError, Postgres, RecordReader};
 use tamada_wire::backup_tasks::BackupTasks;
 use tamada_wire::events::one_line;
 use tamada_wire::stanza::{ClusterRecord, History, Ownership};
-use tokio::sync::watch;
 
 use crate::Context;
 use crate::service::{Input, Round, Service};
@@ -29,6 +28,8 @@ const POLL: Duration = Duration::from_secs(20);
 /// While the cluster asks for the stanza, or something has failed for the first time.
 const FAST_POLL: Duration = Duration::from_secs(3);
 const QUICK_ATTEMPTS: u32 = 20;
+/// A backup that waits for the stanza changes the rest of the key after every report, so no report has its version.
+const WRITE_ATTEMPTS: u32 = 4;
 /// An owner has several polls to answer, and one of an older release has `archive_timeout` to archive a segment.
 const OWNER_TIMEOUT: Duration = Duration::from_secs(90);
 /// A new leader's first moments belong to its clients. One whose server is still to start does not wait: it should know
@@ -38,7 +39,6 @@ const FIRST_DELAY: Duration = Duration::from_secs(1);
 struct StanzaKeeper {
     postgres: Postgres,
     dcs: Arc<dyn Dcs>,
-    reports: watch::Receiver<Arc<Report>>,
     /// The `backups` key as last read or written.
     stored: Option<Versioned<String>>,
     written_at: Mono,
@@ -75,7 +75,6 @@ pub fn start(context: &Context) {
     context.spawn(StanzaKeeper {
         postgres: context.postgres.clone(),
         dcs: context.dcs.clone(),
-        reports: context.reports.clone(),
         stored: None,
         written_at: Mono::default(),
         known: None,
@@ -348,35 +347,32 @@ impl StanzaKeeper {
 
     /// Does nothing if the key has this value already.
     async fn store(&mut self, ownership: Ownership, layers: &Layers) -> Result<(), PgError> {
-        let read = |key: &Option<Versioned<String>>| key.as_ref().map(|key| BackupTasks::parse(&key.value));
-        let before = read(&self.stored).unwrap_or_default().ownership;
+        let parse = |key: Option<&Versioned<String>>| key.map(|it| BackupTasks::parse(&it.value)).unwrap_or_default();
+        let (before, timeout) = (parse(self.stored.as_ref()).ownership, layers.checked.settings.retry_timeout);
         if before.as_ref() == Some(&ownership) {
             return Ok(());
         }
-        // Reading the repository takes time, in which a backup task may have changed the rest of the key.
-        let report = self.reports.borrow().clone();
-        if let Some(cluster) = report.cluster.as_ref().filter(|_| report.cluster_seen_at > Some(self.written_at))
-            && read(&cluster.backups).unwrap_or_default().ownership == before
-        {
-            self.stored.clone_from(&cluster.backups);
-        }
-        let mut tasks = read(&self.stored).unwrap_or_default();
-        if ownership.term > 0 && self.own(&ownership.repository).is_some_and(|own| own.withheld) {
-            super::rules::begin_history(&mut tasks, clock::now().wall);
-        }
-        tasks.ownership = Some(ownership.clone());
-        let (value, version) = (tasks.next_value(), self.stored.as_ref().map(|key| &key.version));
-        let timeout = layers.checked.settings.retry_timeout;
-        match self.dcs.set_auxiliary(AuxiliaryKey::Backups, value.clone(), version, timeout).await {
-            WriteResult::Done(version) => {
-                (self.stored, self.known) = (Some(Versioned { version, value }), Some(ownership));
-                self.written_at = clock::now().mono;
-                Ok(())
+        for _ in 0..WRITE_ATTEMPTS {
+            let mut tasks = parse(self.stored.as_ref());
+            if ownership.term > 0 && self.own(&ownership.repository).is_some_and(|own| own.withheld) {
+                super::rules::begin_history(&mut tasks, clock::now().wall);
             }
-            WriteResult::Conflict | WriteResult::Failed(_) | WriteResult::Indeterminate(_) => {
-                Err(PgError::Misconfigured("the backups key was not written".to_owned()))
+            tasks.ownership = Some(ownership.clone());
+            let (value, version) = (tasks.next_value(), self.stored.as_ref().map(|key| &key.version));
+            match self.dcs.set_auxiliary(AuxiliaryKey::Backups, value.clone(), version, timeout).await {
+                WriteResult::Done(version) => {
+                    (self.stored, self.known) = (Some(Versioned { version, value }), Some(ownership));
+                    self.written_at = clock::now().mono;
+                    return Ok(());
+                }
+                WriteResult::Conflict => match self.dcs.read_auxiliary(AuxiliaryKey::Backups, timeout).await {
+                    Ok(key) if parse(key.as_ref()).ownership == before => self.stored = key,
+                    Ok(_) | Err(_) => break,
+                },
+                WriteResult::Failed(_) | WriteResult::Indeterminate(_) => break,
             }
         }
+        Err(PgError::Misconfigured("the backups key was not written".to_owned()))
     }
 }
 

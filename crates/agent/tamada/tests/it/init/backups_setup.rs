@@ -293,7 +293,6 @@ fn the_first_try_succeeds_whatever_came_before() {
 }
 
 #[test]
-#[ignore = "make test-all"]
 fn a_repository_that_is_used_again_gets_a_backup_only_if_it_has_missed_wal() {
     on_hosts(1, |mut hosts| {
         let (first, second) = (directory(&hosts, "first"), directory(&hosts, "second"));
