@@ -6,12 +6,13 @@
 pub(crate) mod rules;
 
 use std::collections::BTreeSet;
+use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::json;
 use tamada_config::Layers;
-use tamada_dcs::{AuxiliaryKey, Dcs, WriteResult};
+use tamada_dcs::{AuxiliaryKey, Change, Dcs};
 use tamada_model::{Cluster, Lsn, MemberName, Mono, Report, State, SystemId, Timeline, Versioned};
 use tamada_os::clock;
 use tamada_os::clock::Deadline;
@@ -28,8 +29,6 @@ const POLL: Duration = Duration::from_secs(20);
 /// While the cluster asks for the stanza, or something has failed for the first time.
 const FAST_POLL: Duration = Duration::from_secs(3);
 const QUICK_ATTEMPTS: u32 = 20;
-/// A backup that waits for the stanza changes the rest of the key after every report, so no report has its version.
-const WRITE_ATTEMPTS: u32 = 4;
 /// An owner has several polls to answer, and one of an older release has `archive_timeout` to archive a segment.
 const OWNER_TIMEOUT: Duration = Duration::from_secs(90);
 /// A new leader's first moments belong to its clients. One whose server is still to start does not wait: it should know
@@ -39,8 +38,8 @@ const FIRST_DELAY: Duration = Duration::from_secs(1);
 struct StanzaKeeper {
     postgres: Postgres,
     dcs: Arc<dyn Dcs>,
-    /// The `backups` key as last read or written.
-    stored: Option<Versioned<String>>,
+    /// The claim in the `backups` key, as last read or written.
+    stored: Option<Ownership>,
     written_at: Mono,
     /// It outlasts a key that was lost, or rewritten by an older agent.
     known: Option<Ownership>,
@@ -145,9 +144,9 @@ impl Service for StanzaKeeper {
 
 impl StanzaKeeper {
     async fn converge(&mut self, report: &Report, cluster: &Cluster, layers: &Arc<Layers>, repository: String) {
-        if report.cluster_seen_at > Some(self.written_at) && cluster.backups != self.stored {
-            self.stored.clone_from(&cluster.backups);
-            self.known = BackupTasks::of(cluster).ownership.or(self.known.take());
+        if report.cluster_seen_at > Some(self.written_at) {
+            self.stored = BackupTasks::of(cluster).ownership;
+            self.known = self.stored.clone().or(self.known.take());
         }
         if self.known.is_none()
             && !report.is_standby_cluster
@@ -345,34 +344,29 @@ impl StanzaKeeper {
         }
     }
 
-    /// Does nothing if the key has this value already.
+    /// Writes the claim, unless the key has it already. The key is read anew, because a backup that waits for the stanza
+    /// changes the rest of it after every report.
     async fn store(&mut self, ownership: Ownership, layers: &Layers) -> Result<(), PgError> {
-        let parse = |key: Option<&Versioned<String>>| key.map(|it| BackupTasks::parse(&it.value)).unwrap_or_default();
-        let (before, timeout) = (parse(self.stored.as_ref()).ownership, layers.checked.settings.retry_timeout);
-        if before.as_ref() == Some(&ownership) {
+        if self.stored.as_ref() == Some(&ownership) {
             return Ok(());
         }
-        for _ in 0..WRITE_ATTEMPTS {
-            let mut tasks = parse(self.stored.as_ref());
-            if ownership.term > 0 && self.own(&ownership.repository).is_some_and(|own| own.withheld) {
-                super::rules::begin_history(&mut tasks, clock::now().wall);
-            }
-            tasks.ownership = Some(ownership.clone());
-            let (value, version) = (tasks.next_value(), self.stored.as_ref().map(|key| &key.version));
-            match self.dcs.set_auxiliary(AuxiliaryKey::Backups, value.clone(), version, timeout).await {
-                WriteResult::Done(version) => {
-                    (self.stored, self.known) = (Some(Versioned { version, value }), Some(ownership));
-                    self.written_at = clock::now().mono;
-                    return Ok(());
+        let begins_history = ownership.term > 0 && self.own(&ownership.repository).is_some_and(|own| own.withheld);
+        let change = |key: Option<Versioned<String>>| {
+            let tasks = key.map(|key| BackupTasks::parse(&key.value)).unwrap_or_default();
+            let changed = rules::replace_claim(tasks, self.stored.as_ref(), &ownership).map(|mut tasks| {
+                if begins_history {
+                    super::rules::begin_history(&mut tasks, clock::now().wall);
                 }
-                WriteResult::Conflict => match self.dcs.read_auxiliary(AuxiliaryKey::Backups, timeout).await {
-                    Ok(key) if parse(key.as_ref()).ownership == before => self.stored = key,
-                    Ok(_) | Err(_) => break,
-                },
-                WriteResult::Failed(_) | WriteResult::Indeterminate(_) => break,
-            }
-        }
-        Err(PgError::Misconfigured("the backups key was not written".to_owned()))
+                Change::Write(Some(tasks.next_value()), ())
+            });
+            ready(changed.ok_or("its claim has changed"))
+        };
+        // For a read and a write.
+        let deadline = Deadline::after(2 * layers.checked.settings.retry_timeout);
+        let written = tamada_dcs::update(&*self.dcs, AuxiliaryKey::Backups, deadline, change).await;
+        written.map_err(|error| PgError::Misconfigured(format!("the backups key was not written: {error}")))?;
+        (self.stored, self.known, self.written_at) = (Some(ownership.clone()), Some(ownership), clock::now().mono);
+        Ok(())
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use tamada_wire::backup_tasks::BackupTasks;
 use tamada_wire::stanza::{ClusterRecord, History, Ownership, Rival};
 
 /// What a cluster that has asked for the stanza has observed since.
@@ -106,6 +107,12 @@ pub fn next(own: &Ownership, others: &[ClusterRecord], wait: Wait) -> Ownership 
     }
 }
 
+/// The key with the claim that was derived from `before`. `None` if another member or the operator has changed that since.
+pub fn replace_claim(mut tasks: BackupTasks, before: Option<&Ownership>, claim: &Ownership) -> Option<BackupTasks> {
+    let found = tasks.ownership.replace(claim.clone());
+    (found.as_ref() == before).then_some(tasks)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -154,6 +161,18 @@ mod tests {
         assert_eq!(after(&restored, &[], Wait::Running), (0, true, None));
         assert_eq!(after(&restored, &[], Wait::ArchiveGrew), (0, true, Some(false)));
         assert_eq!(after(&restored, &[], Wait::Over), (2, false, None));
+    }
+
+    #[test]
+    fn a_claim_replaces_only_the_one_that_it_was_derived_from() {
+        let (asking, next) = (own(0, true), own(2, false));
+        let key = |claim: &Ownership| {
+            BackupTasks::parse(&serde_json::json!({"generation": 7, "ownership": claim}).to_string())
+        };
+        assert_eq!(replace_claim(key(&asking), Some(&asking), &next), Some(key(&next)));
+        let declared = Ownership { take_over: true, ..asking.clone() };
+        assert_eq!(replace_claim(key(&declared), Some(&asking), &next), None);
+        assert_eq!(replace_claim(key(&asking), None, &next), None);
     }
 
     #[test]
