@@ -37,7 +37,8 @@ fn start_on_18(hosts: &mut Hosts) {
 /// Loses the primary with a row that only it has, and returns the new one.
 fn fail_over_and_rewind(hosts: &mut Hosts, primary: usize) -> usize {
     let standby = 1 - primary;
-    let shared = sql(hosts, primary, "select pg_walfile_name(pg_switch_wal())");
+    // Without a record since the backup's switch, this would name the next segment.
+    let shared = sql(hosts, primary, "select pg_walfile_name(pg_switch_wal()) from pg_create_restore_point('shared')");
     sql(hosts, primary, "insert into t values (1001)");
     let shared = hosts.cluster.data_dir(primary).join("pg_wal").join(shared);
     let modified = || fs::metadata(&shared).unwrap().modified().unwrap();
