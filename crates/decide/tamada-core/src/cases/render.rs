@@ -203,7 +203,12 @@ pub fn write(write: &DcsWrite) -> String {
 fn status(status: &Status) -> String {
     let slots: Vec<String> = status.slots.iter().map(|(name, lsn)| format!("{name} {lsn}")).collect();
     let switchback = status.switchback.as_ref().map(|name| format!(", switchback to {name}")).unwrap_or_default();
-    format!("at {}, slots [{}], kept [{}]{switchback}", status.optime, slots.join(", "), status.retain_slots.join(", "))
+    let logical = match status.logical_slots.is_empty() {
+        true => String::new(),
+        false => format!(", logical [{}]", status.logical_slots.join(", ")),
+    };
+    let (slots, kept) = (slots.join(", "), status.retain_slots.join(", "));
+    format!("at {}, slots [{slots}], kept [{kept}]{logical}{switchback}", status.optime)
 }
 
 pub fn command(command: &Command) -> String {

@@ -78,6 +78,8 @@ fn take_over(view: &View<'_>, cluster: &Cluster, key: &Key, id: SystemId, phase:
         optime: control.checkpoint,
         timeline: control.timeline(),
         retain_slots,
+        // A successor must know what it lacks, also if this member is lost before it runs.
+        logical_slots: cluster.status.logical_slots.clone(),
         lost_slots: cluster.status.lost_slots.clone(),
         current_site,
         switchback,
