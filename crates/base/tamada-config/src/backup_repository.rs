@@ -110,6 +110,7 @@ pub(crate) fn apply(postgres: &mut PostgresConfig, dynamic: &Document, effective
         archive_command: String::new(),
         retention_full: row!("backup.retention.full").integer(dynamic),
         retention_diff: integer(dynamic, key!("backup.retention.diff"), None).and_then(|count| count.try_into().ok()),
+        has_schedule: crate::schedule::backup_schedule(dynamic).into_keys().any(|task| task != VERIFICATION.0),
         s3_key: secret(effective, key!("backup.s3_key")),
         s3_key_secret: secret(effective, key!("backup.s3_key_secret")),
         s3_token: secret(effective, key!("backup.s3_token")),

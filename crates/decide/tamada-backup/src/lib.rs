@@ -6,6 +6,7 @@ mod for_clone;
 mod histories;
 mod ranges;
 mod restorability;
+mod retention;
 #[cfg(test)]
 mod tests;
 
@@ -20,6 +21,7 @@ pub use for_clone::NotForClone;
 pub use histories::{HistoryEnd, TAKEOVER_SKIP};
 pub use ranges::{RestorableRange, WalEnd};
 pub use restorability::{BackupFiles, Restorability};
+pub use retention::backups_to_keep;
 
 /// What one repository holds of a stanza's current system ID, also from before an upgrade that was rolled back.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -17,6 +17,8 @@ pub struct ManagedRepository {
     pub archive_command: String,
     pub retention_full: u32,
     pub retention_diff: Option<u32>,
+    /// The agents take backups by a schedule, and expire old ones after each.
+    pub has_schedule: bool,
     pub s3_key: Option<Secret>,
     pub s3_key_secret: Option<Secret>,
     /// The session token of temporary keys.

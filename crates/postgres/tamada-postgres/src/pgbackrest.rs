@@ -7,6 +7,7 @@ mod backup;
 pub mod backup_files;
 mod check;
 mod config_file;
+mod expire;
 pub mod info;
 mod last_transaction;
 pub mod manifest;
@@ -211,6 +212,32 @@ impl PgBackRest {
         })
     }
 
+    /// The option with which `restore` and `expire` accept a backup with damaged pages, if this pgBackRest needs one.
+    /// From 2.60 on they refuse it, `restore` only after it has overwritten the data. The plan and the checks already
+    /// prefer an intact backup, and report the damage.
+    pub(crate) async fn accept_damage(&self) -> Result<Option<String>, PgError> {
+        match self.repository()?.run(&["help", "expire", "checksum-page-error"]).await {
+            Ok(_) => Ok(Some("--no-checksum-page-error".to_owned())),
+            Err(PgError::Exited { .. }) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// The command line of a restore. `placement` has the options that say where the files go.
+    ///
+    /// `--type=standby` makes sure that the restored files cannot become a primary by themselves. The replay gets the
+    /// timeline from the agent; for any other than the backup's, newer versions of pgBackRest demand a history file.
+    pub(crate) async fn restore(
+        &self,
+        plan: &RestorePlan,
+        placement: Vec<String>,
+    ) -> Result<tokio::process::Command, PgError> {
+        let (tool, damage) = (self.tool()?, Vec::from_iter(self.accept_damage().await?));
+        let source = [format!("--set={}", plan.backup), "--target-timeline=current".into(), "--type=standby".into()];
+        let arguments = [options(&tool), source.into(), placement, damage, vec!["restore".into()]].concat();
+        Ok(child::with_args(program(&tool), arguments))
+    }
+
     pub(crate) fn tool(&self) -> Result<PgBackRestConfig, PgError> {
         let configured = self.config.get().pgbackrest.clone();
         let configured = configured.map(|config| PgBackRestConfig { repo: self.repo.or(config.repo), ..config });
@@ -334,22 +361,6 @@ async fn command(config: &PgBackRestConfig, verb: &str, connector: &Connector) -
     }
     command.env("PGOPTIONS", session_settings::options(connector.major(), 0)).arg(verb);
     command
-}
-
-/// The command line of a restore. `placement` has the options that say where the files go.
-pub(crate) fn restore(
-    config: &PgBackRestConfig,
-    plan: &RestorePlan,
-    placement: Vec<String>,
-) -> tokio::process::Command {
-    child::with_args(program(config), restore_arguments(config, plan, placement))
-}
-
-/// `--type=standby` makes sure that the restored files cannot become a primary by themselves. The replay gets the
-/// timeline from the agent; for any other than the backup's, newer versions of pgBackRest demand a history file.
-pub(crate) fn restore_arguments(config: &PgBackRestConfig, plan: &RestorePlan, placement: Vec<String>) -> Vec<String> {
-    let source = [format!("--set={}", plan.backup), "--target-timeline=current".into(), "--type=standby".into()];
-    [options(config), source.into(), placement, vec!["restore".into()]].concat()
 }
 
 /// A `restore_command` that reads the repository.

@@ -268,7 +268,12 @@ impl Work {
             match check.expiry_held.or(check.unrestorable) {
                 Some(why) if check.is_incomplete => return Err(PgError::Misconfigured(why)),
                 Some(why) => tracing::warn!("no backup expires, because {}", repository.about_repository(why)),
-                None => repository.expire_backups(check.useless_fulls, &self.context.postgres, &self.cancel).await?,
+                None => {
+                    let layers = self.context.layers();
+                    let next_due = |kind: &str, at| layers.checked.backup_schedule.get(kind)?.next_after(at);
+                    let (useless, member) = (check.useless_fulls, &self.context.postgres);
+                    repository.expire_backups(useless, next_due, member, &self.cancel).await?;
+                }
             }
         }
         Ok(End::Finished(self.outcome(None)))

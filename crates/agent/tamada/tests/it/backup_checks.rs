@@ -206,3 +206,39 @@ fn whatever_keeps_the_newest_commit_from_being_restored_is_reported_and_cured() 
     expect(&cluster, "wal_level=minimal", &|| ());
     ctl(&cluster, &["backups", "verify"], 0, &[]);
 }
+
+#[test]
+#[ignore = "make test-all"]
+fn a_new_pgbackrest_restores_and_expires_around_a_damaged_backup() {
+    let programs = std::env::var("TAMADA_TEST_NEW_PGBACKREST_BIN").expect("scripts/test-servers.sh sets it");
+    let mut cluster = TestCluster::new(DcsKind::Etcd, 1);
+    std::os::unix::fs::symlink(format!("{programs}/pgbackrest"), cluster.base.join("pgbackrest")).unwrap();
+    pgbackrest::configure(&mut cluster);
+    let file = pgbackrest::config(&cluster, 0);
+    fs::write(&file, fs::read_to_string(&file).unwrap().replace("retention-full=99", "retention-full=2")).unwrap();
+    let config = fs::read_to_string(cluster.config(0)).unwrap();
+    fs::write(cluster.config(0), config.replace("restapi: {", "restapi: {auth: 'admin:sesame', ")).unwrap();
+    cluster.start(0);
+    cluster.wait_for_cluster(0);
+    pgbackrest::create_stanza(&cluster, 0);
+
+    cluster.sql(0, "create table t with (autovacuum_enabled = off) as select generate_series(1, 5000)").unwrap();
+    ctl(&cluster, &["backup"], 0, &[]);
+    let table = cluster.data_dir(0).join(cluster.sql(0, "select pg_relation_filepath('t')").unwrap());
+    fs::File::options().write(true).open(table).unwrap().write_all_at(&[255; 64], 12_000).unwrap();
+    ctl(&cluster, &["backup"], 0, &["has damaged pages"]);
+    cluster.sql(0, "drop table t; create table kept as select generate_series(1, 7)").unwrap();
+    cluster.sql(0, "select pg_create_restore_point('p')").unwrap();
+    cluster.sql(0, "delete from kept").unwrap();
+    ctl(&cluster, &["backup"], 0, &[]);
+    wait_until_no_task_is_due(&cluster);
+    let listed: Value = serde_json::from_str(&cluster.ctl(0, &["backups", "-f", "json"]).0).unwrap();
+    let [damaged, _] = &listed["backups"].as_array().unwrap()[..] else { panic!("{listed}") };
+    assert_eq!(damaged["damaged"], true);
+
+    let target = ["--target-name", "p", "--set", damaged["label"].as_str().unwrap()];
+    ctl(&cluster, &[&["pitr", "test", "--beside"], &target[..]].concat(), 0, &[]);
+    ctl(&cluster, &["pitr", "test", "--discard"], 0, &[]);
+    ctl(&cluster, &[&["pitr", "test", "--force"], &target[..]].concat(), 0, &["damaged"]);
+    assert_eq!(cluster.sql(0, "select count(*) from kept").unwrap(), "7");
+}

@@ -15,7 +15,7 @@ use super::{CopyProgress, RestoredCopy};
 use crate::configure::files;
 use crate::connect::StatementTimeout;
 use crate::inspect::history;
-use crate::pgbackrest::{self, Manifest};
+use crate::pgbackrest::Manifest;
 use crate::roles::{self, access::RestoredAccess};
 use crate::{CancelToken, PgError};
 
@@ -54,7 +54,7 @@ impl RestoredCopy {
         self.remove().await?;
         let (manifest, archived) = self.repository.read_backup(plan).await?;
         self.own.files(|config| create(&config.data_dir).map_err(PgError::file("creating", &config.data_dir))).await?;
-        self.run_restore(self.restore_command(plan, &manifest)?, progress).await?;
+        self.run_restore(self.restore_command(plan, &manifest).await?, progress).await?;
         let directory = self.directory.clone();
         self.own.files(move |config| detach(&config.data_dir, &directory)).await?;
         // The reserve of a major upgrade has another version than the backup.
@@ -78,8 +78,8 @@ impl RestoredCopy {
         roles::fit(&mut client?, &self.member.config()).await
     }
 
-    fn restore_command(&self, plan: &RestorePlan, manifest: &Manifest) -> Result<Command, PgError> {
-        let (tool, directory) = (self.repository.tool()?, self.directory.display());
+    async fn restore_command(&self, plan: &RestorePlan, manifest: &Manifest) -> Result<Command, PgError> {
+        let directory = self.directory.display();
         let mut options = Vec::from(ISOLATION.map(String::from));
         // A restore empties the spool directory, which the member's archiver may be using.
         let paths = [("pg1", "data"), ("spool", "spool"), ("lock", "lock")];
@@ -87,7 +87,7 @@ impl RestoredCopy {
         let oids = manifest.tablespaces.iter().map(|(oid, _)| oid);
         options.extend(oids.map(|oid| format!("--tablespace-map={oid}={directory}/tablespace-{oid}")));
         options.extend(manifest.tablespaces.is_empty().then(|| "--reset-tablespace-map".to_owned()));
-        Ok(pgbackrest::restore(&tool, plan, options))
+        self.repository.restore(plan, options).await
     }
 
     async fn run_restore(&self, command: Command, progress: &watch::Sender<CopyProgress>) -> Result<(), PgError> {

@@ -111,9 +111,9 @@ impl Postgres {
             checked.map_err(stopped("install that version on every database host"))?;
             self.use_programs(Some(major));
         }
-        let mut words = vec![tool.program.display().to_string()];
-        words.extend(pgbackrest::restore_arguments(&tool, plan, Vec::new()));
-        let words: Vec<String> = words.iter().map(|word| pasteable::quote(word).to_string()).collect();
+        let restore = planned.source.restore(plan, Vec::new()).await.map_err(stopped("check pgBackRest"))?;
+        let words = [restore.as_std().get_program()].into_iter().chain(restore.as_std().get_args());
+        let words: Vec<String> = words.map(|word| pasteable::quote(&word.to_string_lossy()).to_string()).collect();
         let mut recovery = json!({
             "restore_command": pgbackrest::restore_command(&tool, &data_dir),
             "recovery_target_timeline": plan.timeline.to_string(),

@@ -22,7 +22,6 @@ use tamada_model::{
 use tamada_os::clock::Deadline;
 use tamada_pg_client::Row;
 use tamada_process::child;
-use tokio::process::Command;
 
 use super::fill::CopyMethod;
 use super::remove::immediately;
@@ -178,7 +177,7 @@ impl Postgres {
         let (mut clean, major) = (placement.clean.clone(), self.tools().major());
         let mut created = BTreeSet::new();
         loop {
-            self.restore(tool, plan, &placement, handle).await?;
+            self.restore(plan, &placement, handle).await?;
             let (history, name) = (missing_history.clone(), history::file_name(plan.timeline));
             self.0.conf.with(|conf| conf.recovery.clear());
             let began = self.files(move |config| {
@@ -221,18 +220,13 @@ impl Postgres {
         }
     }
 
-    async fn restore(
-        &self,
-        tool: &PgBackRestConfig,
-        plan: &RestorePlan,
-        placement: &Placement,
-        handle: &JobHandle,
-    ) -> Result<(), PgError> {
+    async fn restore(&self, plan: &RestorePlan, placement: &Placement, handle: &JobHandle) -> Result<(), PgError> {
+        let options = restore_options(&self.data_dir(), placement);
+        let command = handle.cancel.unless_cancelled(self.pgbackrest().restore(plan, options)).await?;
         self.enter_state(State::CreatingReplica, handle);
         self.forget_data();
         self.with_markers(|config, markers| create_directory(&config.data_dir).and(save_base_conf(config, markers)))
             .await?;
-        let command = restore_command(tool, plan, &self.data_dir(), placement);
         let destinations = Destinations { source_tablespaces: placement.tablespaces.clone(), ..Default::default() };
         self.run_replica_method(CopyMethod::Delta, &destinations, |_| command, handle).await?.into_result()?;
         // A standby that receives the CREATE TABLESPACE only after this job would fail at each start without them.
@@ -345,13 +339,13 @@ fn supply_base_conf(config: &PostgresConfig, markers: &Markers) -> Result<(), Pg
     files::write(config, &base, &text)
 }
 
-fn restore_command(tool: &PgBackRestConfig, plan: &RestorePlan, data_dir: &Path, placement: &Placement) -> Command {
+fn restore_options(data_dir: &Path, placement: &Placement) -> Vec<String> {
     let mut options = vec![format!("--pg1-path={}", data_dir.display()), "--delta".to_owned()];
     options.extend(placement.has_links.then(|| "--no-link-all".to_owned()));
     for (option, map) in [("link-map", &placement.link_map), ("tablespace-map", &placement.tablespace_map)] {
         options.extend(map.iter().map(|(name, path)| format!("--{option}={name}={}", path.display())));
     }
-    pgbackrest::restore(tool, plan, options)
+    options
 }
 
 pub(crate) fn target_parameter(target: &RecoveryTarget) -> (&'static str, String) {

@@ -1,11 +1,10 @@
-//! The commands that change the repository: they prepare the stanza, take a backup, and expire old ones.
+//! Prepares the stanza, and takes a backup.
 
 use tamada_backup::Backup;
 use tamada_model::{SystemId, Wait};
-use tamada_process::child;
 use tokio::sync::watch;
 
-use super::{PgBackRest, Recheck, TIMEOUT, command, info, one_line};
+use super::{PgBackRest, Recheck, TIMEOUT, command, info};
 use crate::watch::tool_run::run_in_background;
 use crate::{CancelToken, PgError, Postgres};
 
@@ -90,45 +89,6 @@ impl PgBackRest {
         let Some(why) = foreign.or_else(broken) else { return Ok(kind) };
         tracing::info!("taking a full backup instead, because {why}");
         Ok("full")
-    }
-
-    /// `false` if the operator has set `expire-auto=n`. Only pgBackRest knows all the places where that can be.
-    pub async fn expires_automatically(&self) -> Result<bool, PgError> {
-        let repository = self.repository()?;
-        let help = repository.run(&["help", "backup", "expire-auto"]).await?;
-        Ok(help.lines().filter_map(|line| line.strip_prefix("current: ")).all(|value| ["true", "y"].contains(&value)))
-    }
-
-    /// pgBackRest counts `useless` full backups for the retention too, so that is raised by their number.
-    pub async fn expire_backups(&self, useless: usize, member: &Postgres, cancel: &CancelToken) -> Result<(), PgError> {
-        let mut expire = command(&self.tool()?, "expire", &self.connector).await;
-        if useless > 0 {
-            let retention = cancel.unless_cancelled(self.full_retention()).await?;
-            expire.args(retention.map(|(option, count)| format!("{option}={}", count + useless)));
-        }
-        expire.arg("--log-level-console=detail");
-        run_in_background(
-            "expiring backups",
-            expire,
-            &cancel.watched_by(&member.0.waits, Wait::Backup),
-            &Default::default(),
-        )
-        .await
-        .map(drop)
-    }
-
-    /// The option and its value, which begin the log of a dry run. `help` shows only the first repository's in older
-    /// versions.
-    async fn full_retention(&self) -> Result<Option<(String, usize)>, PgError> {
-        let mut repository = self.repository()?;
-        let option = format!("--repo{}-retention-full", self.read_stanza(&mut repository).await?.catalog.repo);
-        let mut dry_run = command(&repository.config, "expire", &self.connector).await;
-        dry_run.args(["--dry-run", "--log-level-console=info"]);
-        let log = child::output(dry_run, TIMEOUT).await?.stdout;
-        let begin = log.lines().find(|line| line.contains("expire command begin"));
-        let begin = begin.ok_or_else(|| PgError::Misconfigured(format!("cannot read {option}: {}", one_line(&log))))?;
-        let count = begin.split(' ').find_map(|word| word.strip_prefix(&option)?.strip_prefix('=')?.parse().ok());
-        Ok(count.map(|count| (option, count)))
     }
 
     /// Whether pgBackRest has left a backup or an expiry to the host of this clone's repository, which is one of several.

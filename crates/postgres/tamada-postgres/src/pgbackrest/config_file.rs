@@ -21,6 +21,8 @@ use tamada_process::disk::Turn;
 
 pub(super) const SERVICE: &str = "pgbackrest";
 const HEADER: &str = "# Written by Tamada, which overwrites any edit. Set backup.pgbackrest.options instead.\n";
+/// The highest retention that pgBackRest accepts.
+pub(super) const KEEP_ALL: usize = 9_999_999;
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) fn managed(config: &PostgresConfig) -> Option<&ManagedRepository> {
@@ -150,7 +152,10 @@ fn global_options(repository: &ManagedRepository) -> Options {
     set("repo1-path", &repository.url.path);
     set("repo1-retention-full", &repository.retention_full.to_string());
     // Without the option, pgBackRest keeps them all too, but warns in each differential backup.
-    set("repo1-retention-diff", &repository.retention_diff.unwrap_or(9_999_999).to_string());
+    set("repo1-retention-diff", &repository.retention_diff.map_or(KEEP_ALL, |count| count as usize).to_string());
+    if leaves_expiry_to_agents(repository) {
+        set("expire-auto", "n");
+    }
     if let Some(bucket) = &repository.url.s3 {
         set("repo1-type", "s3");
         set("repo1-bundle", "y");
@@ -173,6 +178,20 @@ fn global_options(repository: &ManagedRepository) -> Options {
     options
 }
 
+/// Whether a backup by hand is to expire nothing. Its expiry would count every backup, and ignore what holds the agents'.
+pub(super) fn leaves_expiry_to_agents(repository: &ManagedRepository) -> bool {
+    repository.has_schedule && operators_option(repository, "expire-auto").is_none()
+}
+
+/// The value that pgBackRest uses.
+pub(super) fn option(repository: &ManagedRepository, name: &str) -> Option<String> {
+    operators_option(repository, name).or_else(|| global_options(repository).remove(name))
+}
+
+fn operators_option(repository: &ManagedRepository, name: &str) -> Option<String> {
+    std::env::var(variable(name)).ok().or_else(|| Some(repository.options.get(name)?.expose().to_owned()))
+}
+
 /// A withheld stanza has a stop file in the usual lock directory. For pgBackRest 2.45 that stops `archive-get` too.
 fn archive_get_options(repository: &ManagedRepository) -> Options {
     [("lock-path".to_owned(), repository.directory.join("archive-get").display().to_string())].into()
@@ -180,9 +199,7 @@ fn archive_get_options(repository: &ManagedRepository) -> Options {
 
 /// The keys, or else the instance role. The operator may have chosen a type, or have keys in an option or a variable.
 fn s3_login(repository: &ManagedRepository) -> Vec<(&'static str, &str)> {
-    let own = |name: &str| {
-        std::env::var(variable(name)).ok().or_else(|| Some(repository.options.get(name)?.expose().to_owned()))
-    };
+    let own = |name| operators_option(repository, name);
     let keys = [
         ("repo1-s3-key", &repository.s3_key),
         ("repo1-s3-key-secret", &repository.s3_key_secret),
@@ -255,6 +272,7 @@ mod tests {
             archive_command: String::new(),
             retention_full: 2,
             retention_diff: None,
+            has_schedule: false,
             s3_key: key(0),
             s3_key_secret: key(1),
             s3_token: key(2),

@@ -104,6 +104,14 @@ fn contents(info: &Value, stanza: &str) -> Option<Stanza> {
     })
 }
 
+/// When the first repository's backups of these types began, whatever their system ID. The oldest comes first.
+pub(super) fn starts(info: &Value, types: &[&str]) -> Vec<Wall> {
+    let entries = info[0]["backup"].as_array().into_iter().flatten();
+    let entries = entries.filter(|entry| entry["database"]["repo-key"] == info[0]["repo"][0]["key"]);
+    let counted = entries.filter(|entry| types.iter().any(|kind| entry["type"] == *kind));
+    counted.filter_map(|entry| time(&entry["timestamp"]["start"])).collect()
+}
+
 /// The files with damaged pages, from the output of `info --set`.
 pub(super) fn damaged_files(info: &Value) -> Vec<String> {
     info[0]["backup"].as_array().into_iter().flatten().flat_map(|entry| texts(&entry["error-list"])).collect()

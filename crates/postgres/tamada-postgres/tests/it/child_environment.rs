@@ -122,6 +122,7 @@ async fn a_lock_path_in_the_environment_does_not_open_a_withheld_stanza() {
             archive_command: String::new(),
             retention_full: 2,
             retention_diff: None,
+            has_schedule: false,
             s3_key: None,
             s3_key_secret: None,
             s3_token: None,

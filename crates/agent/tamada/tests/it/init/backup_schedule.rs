@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use serde_json::Value;
 
+use super::backups_setup::{directory, sql, start_alone, wait_for_backup};
 use super::hosts::Hosts;
+use super::on_hosts;
 use crate::cluster::{poll_for, wait};
 
 /// The witness is never killed.
@@ -185,5 +187,42 @@ fn the_stanza_of_another_cluster_is_left_alone() {
         ctl(&hosts, "edit-config --force -s backup.pgbackrest.stanza=other");
         fails(&hosts, "backup", "holds backups of system ID");
         assert_eq!(read(), before);
+    });
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn only_a_scheduled_backup_expires_older_ones() {
+    on_hosts(1, |mut hosts| {
+        let option = format!("--backup-repo {}", directory(&hosts, "repo"));
+        start_alone(&mut hosts, 0, "", &option);
+        wait_for_backup(&hosts, 0);
+        let fulls = || hosts.succeeds(0, "tamadactl backups -f tsv").matches("\tfull\t").count();
+        hosts.succeeds(
+            0,
+            "tamadactl edit-config --force -s backup.retention.full=1 -s 'backup.schedule.full=0 0 29 2 *'",
+        );
+        sql(&hosts, 0, "create table t as select generate_series(1, 1000)");
+        sql(&hosts, 0, "select pg_create_restore_point('p')");
+        sql(&hosts, 0, "delete from t");
+        let by_hand = "pgbackrest --config=$PWD/postgresql/main/pgbackrest-main-db1/pgbackrest.conf --stanza=main";
+        hosts.succeeds(0, &format!("tamadactl backup && {by_hand} --type=full backup && tamadactl backup"));
+        assert_eq!(fulls(), 4);
+        let listed: Value = serde_json::from_str(&hosts.succeeds(0, "tamadactl backups -f json")).unwrap();
+        let copy = hosts
+            .succeeds(0, &format!("tamadactl pitr --beside --target-name p --set {}", listed["backups"][0]["label"]));
+        let psql = copy
+            .lines()
+            .find_map(|line| Some(line.split_once("sudo -u postgres ")?.1))
+            .unwrap()
+            .replace("DATABASE", "postgres");
+        assert_eq!(hosts.succeeds(0, &format!("{psql} -XAtc 'select count(*) from t'")).trim(), "1000");
+
+        hosts.succeeds(
+            0,
+            r#"tamadactl edit-config --force -s "backup.schedule.full=$(date -u -d '70 seconds' '+%-M %-H') * * *""#,
+        );
+        poll_for(Duration::from_secs(200), || (fulls() == 1).then_some(()))
+            .expect("the scheduled backup expires the others");
     });
 }
