@@ -44,6 +44,8 @@ const DCS_RETRY_DELAY: Duration = Duration::from_millis(500);
 pub struct Context {
     /// The program name for hints: `tamadactl` or `patronictl`.
     pub prog: String,
+    /// The command line after that name.
+    pub words: Vec<String>,
     pub console: Console,
     pub env: Env,
     /// Replaces `Aborted!` after Ctrl-C, once the command has started something that goes on without it.
@@ -70,6 +72,7 @@ impl Context {
     pub fn new(prog: &str, console: Console, env: Env, setup: Setup, child_has_terminal: ChildHasTerminal) -> Self {
         Self {
             prog: name_in_hints(prog).to_owned(),
+            words: Vec::new(),
             console,
             env,
             if_interrupted: None,
@@ -89,6 +92,15 @@ impl Context {
 
     pub fn is_strict(&self) -> bool {
         self.console.report.is_strict
+    }
+
+    pub fn is_patronictl(&self) -> bool {
+        self.prog == crate::cli::PATRONICTL
+    }
+
+    /// See [`crate::report::Report::needs_every_check`].
+    pub fn needs_every_check(&self) -> bool {
+        self.console.report.needs_every_check
     }
 
     /// See [`crate::report::Report::fail_if_strict`].

@@ -3,6 +3,7 @@
 //! It reads cluster state directly from the DCS and acts through the members' REST APIs. It writes to the DCS only for
 //! `edit-config`, `remove`, its claim, and when no member responds. Members validate every request themselves.
 
+mod accept;
 mod claim;
 mod cli;
 mod clock;
@@ -70,7 +71,7 @@ pub fn run(words: &[String], prog: &str, env: Env, mut console: Console) -> u8 {
 
 async fn execute(words: &[String], prog: &str, env: Env, mut console: Console) -> u8 {
     let width = tamada_config::help::Width(env.get("COLUMNS").and_then(|columns| columns.parse().ok()));
-    let invocation = match cli::parse_for_screen(prog, words, width) {
+    let mut invocation = match cli::parse_for_screen(prog, words, width) {
         Ok(invocation) => invocation,
         Err(error) if error.use_stderr() => {
             console.report.is_json = cli::asks_for_report(prog, words);
@@ -81,6 +82,10 @@ async fn execute(words: &[String], prog: &str, env: Env, mut console: Console) -
             return finish(&mut console, Ok(()));
         }
     };
+    console.report.needs_every_check = invocation.args.flag(cli::STRICT);
+    if prog != cli::PATRONICTL {
+        invocation.args = invocation.args.with_flag(cli::STRICT);
+    }
     console.report.is_json = invocation.prints_report();
     console.report.is_strict = invocation.args.flag(cli::STRICT);
     let setup = match Setup::load(&invocation.args, &env) {
@@ -89,6 +94,7 @@ async fn execute(words: &[String], prog: &str, env: Env, mut console: Console) -
     };
     let child_has_terminal = ChildHasTerminal::default();
     let mut ctx = Context::new(prog, console, env, setup, child_has_terminal.clone());
+    ctx.words = words.to_vec();
     let run = async {
         let Invocation { command, args } = first_word::resolve(&mut ctx, invocation).await?;
         // The future holds the state of the largest command, which is too much to move about on the stack.

@@ -1,8 +1,8 @@
-//! What a script learns of a command: the exit code of `--strict`, and the object of `--format json`.
+//! What a script learns of a command: the strict exit code, and the object of `--format json`.
 //!
 //! A new command needs no code for either. The parser gives it the options, the console collects its messages, and the
-//! context notes its writes to the DCS and its requests to routes that change something. Only released exit codes
-//! need an exception: [`Failure::Already`] for a success that exits 1, and [`Report::fail_if_strict`] for a failure
+//! context notes its writes to the DCS and its requests to routes that change something. Only the exit codes of
+//! `patronictl` need an exception: [`Failure::Already`] for a success that exits 1, and [`Report::fail_if_strict`] for a failure
 //! that exits 0.
 
 use std::cell::Cell;
@@ -20,7 +20,10 @@ const MAX_MESSAGES: usize = 1000;
 
 #[derive(Default)]
 pub struct Report {
+    /// False only under the name `patronictl` without `--strict`.
     pub is_strict: bool,
+    /// A check that cannot be made is an error, and not only a warning. Scripts that give `--strict` rely on that.
+    pub needs_every_check: bool,
     /// Standard output is reserved for the object.
     pub is_json: bool,
     /// Also true if a change may have taken effect.
@@ -35,7 +38,7 @@ pub struct Report {
 }
 
 impl Report {
-    /// Records that the wanted state does not hold, where the released exit code is 0.
+    /// Records that the wanted state does not hold, where `patronictl` exits 0.
     pub fn fail_if_strict(&mut self, cause: impl Into<String>) {
         if self.failures.len() < MAX_MESSAGES {
             self.failures.push(cause.into());
@@ -73,7 +76,7 @@ impl Report {
         result
     }
 
-    /// The outcome by the rule of `--strict`: `Ok` exactly if the wanted state holds.
+    /// The strict outcome: `Ok` exactly if the wanted state holds.
     pub fn verdict(&self, outcome: &Result<(), Failure>) -> Result<(), Failure> {
         let unknown = self.unknown_cluster.iter().map(|scope| format!("The DCS has no cluster {scope}"));
         let causes: Vec<_> = unknown.chain(self.failures.iter().cloned()).collect();

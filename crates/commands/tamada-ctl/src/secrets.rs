@@ -103,7 +103,7 @@ async fn store(
             Ok(()) => {
                 let present = sealed.open(keys).get(name).cloned();
                 // A rotation to the same password sets it again in PostgreSQL, which can be a repair.
-                let may_skip = (ctx.is_strict() || !name.is_role()) && !sealed.has_other_key(name, keys);
+                let may_skip = (ctx.needs_every_check() || !name.is_role()) && !sealed.has_other_key(name, keys);
                 if may_skip && is_in_force(&entry, present.as_ref(), name, &answers) {
                     return Ok(Change::Keep(Poll::Done(present)));
                 }

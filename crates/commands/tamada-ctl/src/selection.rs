@@ -79,19 +79,26 @@ pub async fn choose(
             let unknown = names.iter().map(MemberName::new).find(|name| !running.contains(name));
             // Under patronictl's name, the output stays the same.
             let hint = unknown
-                .filter(|_| ctx.is_strict() || ctx.prog != "patronictl")
+                .filter(|_| ctx.is_strict())
                 .map(|name| format!("{scope} has no running member {name}; its members are {}", join_names(&running)));
             return Err(Failure::Command(format!("No {role_label} among provided members")).with_hints(hint));
         }
         // `--role` excludes members on purpose.
         let is_excluded =
             |name: &MemberName| args.flag(ROLE) && groups.iter().any(|named| named.cluster.member(name).is_some());
-        let skipped = names.iter().map(MemberName::new).find(|name| !members.contains(name) && !is_excluded(name));
-        if let Some(name) = skipped.filter(|_| ctx.is_strict()) {
+        let is_lost =
+            |name: &MemberName| groups.iter().any(|named| named.cluster.absent_names().contains(&name.as_str()));
+        for name in names.iter().map(MemberName::new).filter(|name| !members.contains(name) && !is_excluded(name)) {
             let kind = if matches!(filter, RoleFilter::Replica) { "replica" } else { "member" };
-            return Err(Failure::Command(format!(
-                "Nothing was changed, because {name} is not a running {kind} of {scope}"
-            )));
+            let cause = format!("{name} is not a running {kind} of {scope}");
+            // A wrong name stops the command, but a member that is down does not hold up the others.
+            if ctx.needs_every_check() || ctx.is_strict() && !is_lost(&name) {
+                return Err(Failure::Command(format!("Nothing was changed, because {cause}")));
+            }
+            if ctx.is_strict() {
+                ctx.console.print_warnings([format!("{cause}, and is left out")]);
+                ctx.fail_if_strict(cause);
+            }
         }
     }
     Ok(Selection { clusters: Clusters::new(groups, filter, &members)?, members })

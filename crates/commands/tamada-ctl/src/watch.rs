@@ -4,12 +4,18 @@ use std::time::Duration;
 
 use crate::cli::{Args, WATCH, WATCH_TWO};
 use crate::console::Console;
+use crate::context::Context;
 
 /// Waits for the next round. Returns false at once if there is none, or if nothing reads the output any more.
 pub async fn next_round(console: &Console, args: &Args) -> bool {
     let Some(interval) = interval(args).filter(|_| !console.is_broken()) else { return false };
     tokio::time::sleep(interval).await;
     true
+}
+
+/// Whether a failed round is the command's failure. A watch outlasts an outage, because it is started to follow one.
+pub fn ends_at_failure(ctx: &Context, args: &Args) -> bool {
+    ctx.needs_every_check() || ctx.is_strict() && interval(args).is_none()
 }
 
 fn interval(args: &Args) -> Option<Duration> {

@@ -33,7 +33,45 @@ impl PeerStatus {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Harm {
     pub kind: HarmKind,
+    /// `None` for a harm that refuses no command.
+    pub name: Option<HarmName>,
     pub text: String,
+}
+
+impl Harm {
+    pub fn is_accepted(&self, accepted: &[HarmName]) -> bool {
+        self.name.is_none_or(|name| accepted.contains(&name))
+    }
+}
+
+/// A harm for which a command is refused, unless the operator accepts it by this name.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum HarmName {
+    BrokenDatabase,
+    LostSlots,
+    LostUnloggedRows,
+    TwoPrimaries,
+    /// The members would not use a setting, or it ends the backups or the members' own access.
+    UnsafeSettings,
+}
+
+impl HarmName {
+    const ALL: [Self; 5] =
+        [Self::BrokenDatabase, Self::LostSlots, Self::LostUnloggedRows, Self::TwoPrimaries, Self::UnsafeSettings];
+
+    pub const fn text(self) -> &'static str {
+        match self {
+            Self::BrokenDatabase => "broken-database",
+            Self::LostSlots => "lost-slots",
+            Self::LostUnloggedRows => "lost-unlogged-rows",
+            Self::TwoPrimaries => "two-primaries",
+            Self::UnsafeSettings => "unsafe-settings",
+        }
+    }
+
+    pub fn parse(text: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|name| name.text() == text)
+    }
 }
 
 /// From the mildest to the worst.
@@ -52,14 +90,16 @@ impl Equivalence {
         &self,
         successor: Option<&Equivalence>,
         declared: &[String],
-    ) -> impl Iterator<Item = String> + use<> {
+    ) -> impl Iterator<Item = (HarmName, String)> + use<> {
         let is_kept = |name: &String| declared.contains(name) || successor.is_some_and(|it| it.slots.contains(name));
         let slots = Vec::from_iter(self.slots.iter().filter(|name| !is_kept(name)).cloned());
-        let lists = [("the contents of the unlogged table", self.unlogged.clone()), ("the logical slot", slots)];
-        lists
-            .into_iter()
-            .filter(|(_, names)| !names.is_empty())
-            .map(|(what, names)| format!("{what}{} {}", if names.len() > 1 { "s" } else { "" }, names.join(", ")))
+        let lists = [
+            (HarmName::LostUnloggedRows, "the contents of the unlogged table", self.unlogged.clone()),
+            (HarmName::LostSlots, "the logical slot", slots),
+        ];
+        lists.into_iter().filter(|(.., names)| !names.is_empty()).map(|(harm, what, names)| {
+            (harm, format!("{what}{} {}", if names.len() > 1 { "s" } else { "" }, names.join(", ")))
+        })
     }
 }
 
@@ -71,10 +111,15 @@ impl Cluster {
         let own = self.member(candidate).and_then(|key| key.equivalence.as_deref()).unwrap_or(&none);
         let differences = own.differences.iter().filter(|text| !leader.differences.contains(text)).map(|text| Harm {
             kind: if own.fatal.contains(text) { HarmKind::CannotRun } else { HarmKind::Differs },
+            name: own.fatal.contains(text).then_some(HarmName::BrokenDatabase),
             text: text.clone(),
         });
         let losses = leader.lost_on(Some(own), &self.status.logical_slots);
-        let losses = losses.map(|what| Harm { kind: HarmKind::Loses, text: format!("would lack {what}") });
+        let losses = losses.map(|(name, what)| Harm {
+            kind: HarmKind::Loses,
+            name: Some(name),
+            text: format!("would lack {what}"),
+        });
         let mut harms = Vec::from_iter(differences.chain(losses));
         harms.sort_by_key(|harm| std::cmp::Reverse(harm.kind));
         harms

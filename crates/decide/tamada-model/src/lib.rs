@@ -78,7 +78,7 @@ pub use equivalence::Equivalence;
 pub use event_kind::EventKind;
 pub use failsafe::*;
 pub use fast_failover::*;
-pub use handover::{Harm, HarmKind};
+pub use handover::{Harm, HarmKind, HarmName};
 pub use identity::*;
 pub use job::*;
 pub use lineage::*;

@@ -85,7 +85,7 @@ fn backups_and_restorable_ranges_are_listed() {
             |line: &str| line.starts_with("backup.pgbackrest.stanza = test") && line.ends_with("# dynamic");
         settings.lines().any(is_dynamic).then_some(())
     });
-    assert_eq!(cluster.ctl(0, &["edit-config", "--force", "-s", "backup=null"]).1, Some(0));
+    assert_eq!(cluster.ctl(0, &["edit-config", "--force", "-s", "backup=null", "--accept=unsafe-settings"]).1, Some(0));
     wait("nothing configures pgBackRest", || (cluster.get(0, "/tamada/backups")?.0 == 409).then_some(()));
     assert_backups(&cluster, 1, &["a: no pgBackRest stanza is configured"]);
 }

@@ -119,12 +119,12 @@ fn query_and_restart_report_what_happened() {
     check(&["-c", "create table t (i int)"], "");
 
     for (options, code, message) in [
-        (["-c", "select 1/0", "-m", "a"], 0, "\tERROR, SQLSTATE: 22012\nError: division by zero"),
-        (["-c", "copy t from stdin", "-m", "a"], 0, "use psql"),
-        (["-c", "copy t to stdout", "-m", "a"], 0, "use psql"),
-        (["-c", "select 1", "-m", "x"], 0, "\tNo connection to member x is available"),
-        (["-c", "select 1", "-d", "x"], 0, "database \"x\" does not exist"),
-        (["-c", "begin; insert into t values (1)", "-m", "a"], 0, "rolled back"),
+        (["-c", "select 1/0", "-m", "a"], 1, "Error: division by zero"),
+        (["-c", "copy t from stdin", "-m", "a"], 1, "use psql"),
+        (["-c", "copy t to stdout", "-m", "a"], 1, "use psql"),
+        (["-c", "select 1", "-m", "x"], 1, "No connection to member x is available"),
+        (["-c", "select 1", "-d", "x"], 1, "database \"x\" does not exist"),
+        (["-c", "begin; insert into t values (1)", "-m", "a"], 1, "rolled back"),
         (["-c", "insert into t values (1)", "--format", "csv"], 2, "'csv' is not one of"),
         (["-f", "missing.sql", "-m", "a"], 2, "'missing.sql': No such file or directory\n"),
     ] {
@@ -133,7 +133,7 @@ fn query_and_restart_report_what_happened() {
     }
     check(&["-c", "select count(*) from t"], "count\n0\n");
 
-    let (output, status) = cluster.ctl(0, &["reinit", "test", "b", "--force", "--strict"]);
+    let (output, status) = cluster.ctl(0, &["reinit", "test", "b", "--force"]);
     assert!(status == Some(0) && output.contains("Reinitialize is completed on: b"), "{output}");
     check(&["-c", "select count(*) from t", "-m", "b"], "count\n0\n");
 

@@ -48,7 +48,7 @@ fn an_invalid_dynamic_value_is_skipped_alike_by_old_and_new_members() {
     assert!(!response.to_lowercase().contains("tamada-warning"), "{response}");
 
     let warning = "ttl=30s is not a number of seconds, ignored; the last valid value, 17, stays in force";
-    let (output, code) = cluster.ctl(0, &["edit-config", "-s", "ttl=30s", "--force"]);
+    let (output, code) = cluster.ctl(0, &["edit-config", "-s", "ttl=30s", "--force", "--accept=unsafe-settings"]);
     assert!(code == Some(0) && output.contains(warning), "{output}");
     wait_for_log(&cluster, 0, warning);
     cluster.start(1);

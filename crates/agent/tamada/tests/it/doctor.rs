@@ -120,7 +120,7 @@ fn a_well_set_up_cluster_passes_and_each_neglect_is_found() {
     edit_file(&cluster, leader, "archive_command: '", "archive_command: 'false && ");
     (0..3).for_each(|index| reload(&cluster, index));
     let changes = "-s retry_timeout=100 -s slots.forgotten.type=physical -p max_connections=60 -p max_wal_size=32MB";
-    succeed(&cluster, leader, &format!("edit-config --force {changes} -p work_mem=plenty"));
+    succeed(&cluster, leader, &format!("edit-config --force {changes} -p work_mem=plenty --accept unsafe-settings"));
     wait("the slot exists and the archive command is in force", || {
         let query = "select current_setting('archive_command') from pg_replication_slots where slot_name = 'forgotten'";
         cluster.sql(leader, query).ok()?.starts_with("false").then_some(())

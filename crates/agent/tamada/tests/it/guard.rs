@@ -318,7 +318,7 @@ fn a_leader_without_dcs_demotes_itself_and_disarms_its_guard() {
 
 fn assert_the_pause_cannot_end(cluster: &TestCluster, primary: usize) {
     let cause = format!("PostgreSQL on {} answers as a primary", cluster.members[primary].name);
-    for command in [&["resume"][..], &["edit-config", "--force", "-s", "pause=null"]] {
+    for command in [&["resume", "--force"][..], &["edit-config", "--force", "-s", "pause=null"]] {
         let (output, code) = cluster.ctl(1 - primary, command);
         assert!(code == Some(1) && output.contains(&cause), "{output}");
     }

@@ -83,11 +83,11 @@ fn a_rolling_restart_raises_and_lowers_limits() {
 
     // No machine has this much address space, so the replica falls back to the old value and the leader is left alone.
     let postmaster = cluster.postmaster(1);
-    ctl(&cluster, "edit-config --force -p max_locks_per_transaction=2000000000", 0);
+    ctl(&cluster, "edit-config --force -p max_locks_per_transaction=2000000000 --accept unsafe-settings", 0);
     let output = ctl(&cluster, "restart test --rolling --force", 1);
     assert_contains(&output, &["Stopped at step 1 of 2", "max_locks_per_transaction = '2000000000'", "FATAL: "]);
     assert_eq!(cluster.postmaster(1), postmaster);
-    assert_contains(&ctl(&cluster, "restart test a --force", 0), &["Success", "Warning: a: PostgreSQL does not start"]);
+    assert_contains(&ctl(&cluster, "restart test a --force", 1), &["Success", "Warning: a: PostgreSQL does not start"]);
 
     cluster.sql(1, "alter role replicator nologin").unwrap();
     cluster.sql(1, "select pg_terminate_backend(pid, 60000) from pg_stat_replication").unwrap();

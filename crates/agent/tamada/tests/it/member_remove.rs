@@ -49,7 +49,7 @@ fn roles(hosts: &Hosts) -> [(usize, &'static str); 2] {
 fn a_running_leader_and_a_running_witness_are_removed() {
     Hosts::with_a_past(|mut hosts| {
         let [(old, old_name), (new, new_name)] = roles(&hosts);
-        assert_refused(&hosts, old, "db9", "the members are: db1, db2, witness");
+        assert!(remove(&hosts, old, "db9").contains("the members are: db1, db2, witness"));
         assert_refused(&hosts, old, "db1 db2", "The cluster db1 does not exist");
         let declined = hosts.run(old, &format!("echo n | tamadactl member remove {old_name}")).unwrap_err();
         assert!(declined.contains("switches over first") && declined.contains("tolerates no failure"), "{declined}");

@@ -180,7 +180,7 @@ impl History {
                 let members = self.cluster.members.len();
                 self.wait_for_replay();
                 let candidate = (self.primary + self.rng.usize(1..members)) % members;
-                self.lead_with(candidate, &["switchover", "test", "--candidate"]);
+                self.lead_with(candidate, &["switchover", "test", "--accept=lost-unlogged-rows", "--candidate"]);
             }
             Step::Record => self.record(&format!("p{number}")),
         }

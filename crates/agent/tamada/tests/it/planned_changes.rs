@@ -55,7 +55,7 @@ fn the_primary_serves_until_the_candidate_has_replayed_and_success_follows_the_p
 fn a_switchover_is_abandoned_if_the_replay_does_not_end_and_a_failover_overrides_that() {
     let (cluster, _reader) = with_backlog("");
     let postmaster = cluster.postmaster(0);
-    let output = ctl(&cluster, "switchover --force --strict", 1);
+    let output = ctl(&cluster, "switchover --force", 1);
     assert_contains(&output, &["Switchover failed", "b still has 20"]);
     assert_eq!(cluster.postmaster(0), postmaster);
     assert_serves(&cluster, 0, 1);
@@ -73,6 +73,11 @@ fn a_rolling_restart_keeps_a_needed_library_and_unlogged_rows() {
     preload("tsm_system_rows,pg_stat_statements");
     let output = ctl(&cluster, "restart test --rolling --force", 0);
     assert_contains(&output, &["unlogged table public.t", "2. restart leader a in place, to keep"]);
+    // `--force` only skips the questions.
+    for command in ["switchover --force", "member remove a --force"] {
+        let hint = format!("run: tamadactl -c {} {command} --accept lost-unlogged-rows\n", cluster.config(0).display());
+        assert_contains(&ctl(&cluster, command, 1), &["unlogged table public.t", &hint]);
+    }
     assert_serves(&cluster, 0, 2);
 
     let needs = "create extension pg_stat_statements;
@@ -83,6 +88,7 @@ fn a_rolling_restart_keeps_a_needed_library_and_unlogged_rows() {
     preload("pg_stat_statements");
     let output = ctl(&cluster, "restart test --rolling --force", 1);
     assert_contains(&output, &["No member was restarted", "a would not preload tsm_system_rows"]);
+    assert_contains(&ctl(&cluster, "restart test --force", 1), &["would not preload", "--accept broken-database"]);
     assert_eq!([0, 1].map(|index| cluster.postmaster(index)), postmasters);
     assert_serves(&cluster, 0, 3);
 
@@ -107,7 +113,7 @@ fn a_candidate_without_a_needed_library_stops_a_rolling_restart_also_in_place() 
     wait("b has noticed", || ctl_output(&cluster, "doctor").contains(harm).then_some(()));
     let postmaster = cluster.postmaster(0);
     assert_contains(&ctl(&cluster, "restart test --rolling --all --force", 1), &[harm, "a was not touched"]);
-    assert_contains(&ctl(&cluster, "switchover --if-harmless --force", 1), &["Cannot switch over", harm]);
+    assert_contains(&ctl(&cluster, "switchover --force", 1), &["Cannot switch over", harm]);
     assert_eq!(cluster.postmaster(0), postmaster);
     assert_serves(&cluster, 0, 2);
 }
@@ -136,8 +142,11 @@ fn unlogged_tables_and_a_slot_in_use_hold_a_switchback_and_a_switchover_names_th
     let held = format!("the switchback to b waits: it would lack {}", losses[0]);
     let unwrapped = |text: String| Vec::from_iter(text.split_whitespace()).join(" ");
     wait("the switchback is held", || unwrapped(ctl_output(&cluster, "why")).contains(&held).then_some(()));
-    assert_contains(&ctl(&cluster, "switchover --if-harmless --force", 1), &losses);
+    assert_contains(&ctl(&cluster, "switchover --force", 1), &losses);
+    assert_contains(&ctl(&cluster, "switchover --force --accept lost-unlogged-rows", 1), &losses[1..]);
+    let accept = "--accept lost-slots,lost-unlogged-rows";
     for command in ["switchover --leader a --candidate b", "member remove a"] {
+        let command = format!("{command} {accept}");
         let (output, code) = cluster.ctl_with(&cluster.config(0), &Vec::from_iter(command.split(' ')), "n\n");
         assert_eq!(code, Some(1), "{output}");
         assert_contains(&output, &losses);
@@ -145,7 +154,10 @@ fn unlogged_tables_and_a_slot_in_use_hold_a_switchback_and_a_switchover_names_th
     }
     assert_serves(&cluster, 0, 2);
 
-    assert_contains(&ctl(&cluster, "switchover --force", 0), &[losses[0], losses[1], "Successfully"]);
+    assert_contains(
+        &ctl(&cluster, &format!("switchover --force {accept}"), 0),
+        &[losses[0], losses[1], "Successfully"],
+    );
     assert_serves(&cluster, 1, 1);
     let events = || Some(unwrapped(ctl_output(&cluster, "events"))).filter(|it| it.contains("switchover from a to b"));
     assert_contains(&wait("the event is recorded", events), &losses);

@@ -115,7 +115,7 @@ fn a_standby_with_another_version_is_no_harmless_candidate() {
     install(&cluster, 1, Version::New);
     let lack = format!("b lacks the library timescaledb-{}", Version::Old.number());
     wait("b has noticed", || cluster.ctl(0, &["doctor"]).0.find(&lack));
-    assert_contains(&ctl(&cluster, "switchover --if-harmless --force", 1), &[&lack]);
+    assert_contains(&ctl(&cluster, "switchover --force", 1), &[&lack]);
     assert_eq!(zabbix(&cluster, 0, "select count(*) from history").as_deref(), Ok("1000"));
 }
 

@@ -1,8 +1,12 @@
 //! The definition of the command line. `--help` and `docs/reference/tamadactl.md` are generated from it.
 
 use clap::{Arg, ArgAction, ArgGroup, Command};
+use tamada_model::HarmName::{BrokenDatabase, LostSlots, LostUnloggedRows, TwoPrimaries, UnsafeSettings};
 
 use super::{Kind, drivers};
+
+/// Under this name, the defaults are Patroni's.
+pub const PATRONICTL: &str = "patronictl";
 
 // The IDs of arguments and options. An option's ID is also its long name.
 pub const ADDRESS: &str = "ADDRESS";
@@ -15,6 +19,7 @@ pub const NAME: &str = "NAME";
 pub const POOLER: &str = "NAME=ADDRESS";
 pub const FLUSH_TARGET: &str = "TARGET";
 pub const ABORT: &str = "abort";
+pub const ACCEPT: &str = "accept";
 pub const ALL: &str = "all";
 pub const ANY: &str = "any";
 pub const APPLY: &str = "apply";
@@ -103,12 +108,15 @@ pub const REPORT: &str = "report";
 /// The required arguments that follow an optional cluster name.
 pub const OPERANDS: [&str; 6] = [CODE, DECLARED, NAME, POOLER, RULE, WEBHOOK];
 
+/// What a switchover can be refused for, also as a step of another command.
+const HARMS_OF_SWITCHOVER: &[&str] = &[LostUnloggedRows.text(), LostSlots.text(), BrokenDatabase.text()];
+
 /// All commands except `store` have the names and options of patronictl's.
 pub fn definition(prog: &str) -> Command {
     let mut commands = [
         inspection(),
         member_actions(prog),
-        cluster_actions(),
+        cluster_actions(prog),
         declared_state(prog),
         vec![pooler(prog)],
         vec![hba(prog), member(prog), notify(prog), password(prog), pitr(prog), store(), upgrade()],
@@ -127,12 +135,15 @@ pub fn definition(prog: &str) -> Command {
             option(CONFIG_FILE, "FILE", "Read this configuration file").short('c'),
             option(DCS_URL, "URL", "Use this DCS instead of the configured one").short('d').visible_alias("dcs"),
             flag(INSECURE, "Do not verify the certificates of the members' REST APIs").short('k'),
-            flag(STRICT, "Exit 0 if the cluster ends as requested, or already was")
+            flag(STRICT, match prog {
+                PATRONICTL => "Exit 0 if the cluster ends as requested, or already was",
+                _ => "Fail if a check cannot be made. Under the name patronictl, also use the exit codes of tamadactl",
+            })
                 .global(true)
                 .display_order(usize::MAX - 1),
             // patronictl rejects `-h`.
             flag("help", "Print help")
-                .short((prog != "patronictl").then_some('h'))
+                .short((prog != PATRONICTL).then_some('h'))
                 .action(ArgAction::Help)
                 .global(true)
                 .display_order(usize::MAX),
@@ -217,12 +228,14 @@ fn backups_verbs() -> Vec<Command> {
             option(S3_KEY, "KEY", "Store this S3 access key, or none if it is empty; standard input has its secret"),
             flag(S3_TOKEN, "The key is temporary; standard input has its session token in a second line")
                 .requires(S3_KEY),
+            accept(HARMS_OF_SWITCHOVER),
         ]),
         command("stanza", "Settle which of two clusters uses the stanza", [cluster(), group(), force()])
             .args([
                 flag(TAKE_OVER, "Declare the original cluster dead, and use its stanza"),
                 flag(COPY, "Make this cluster an isolated copy, without backups"),
                 option(NEW, "NAME", "Move to a new stanza in the same repository, and take a backup"),
+                accept(HARMS_OF_SWITCHOVER),
             ])
             .group(ArgGroup::new("action").args([TAKE_OVER, COPY, NEW])),
         command("verify", "Restore the latest backup into a temporary copy, and check it", [cluster(), group()]).args(
@@ -256,6 +269,7 @@ fn member_actions(prog: &str) -> Vec<Command> {
                     .conflicts_with_all([MEMBERS, ROLE, ANY, SCHEDULED, PG_VERSION, PENDING]),
                 option(PG_VERSION, "VERSION", "Restart only members whose PostgreSQL is older than this, e.g. 16.4"),
                 option(TIMEOUT, "TIME", "Report failure, and allow a failover, if the start takes longer"),
+                accept(HARMS_OF_SWITCHOVER),
             ]),
         command("reinit", "Delete a replica's data directory and take a new base backup", selection())
             .mut_arg(MEMBERS, |arg| arg.help("The replicas; without any, the command prompts for one"))
@@ -278,11 +292,16 @@ fn member(prog: &str) -> Command {
     let name = operand(NAME, "The member or witness, or its raft.self_addr");
     let remove =
         command("remove", "Remove a database host or a witness, running or not", [cluster(), name, group(), force()])
-            .override_usage(usage(prog, "member remove", NAME));
+            .override_usage(usage(prog, "member remove", NAME))
+            .arg(accept(HARMS_OF_SWITCHOVER));
     group_of("member", "Remove a database host or a witness", vec![remove])
 }
 
-fn cluster_actions() -> Vec<Command> {
+fn cluster_actions(prog: &str) -> Vec<Command> {
+    let force_resume = match prog {
+        PATRONICTL => "Resume even beside a primary that has no agent; that can give two primaries",
+        _ => "Do not wait 15 s after the warning of a leader that has no agent",
+    };
     let candidate = || option(CANDIDATE, "NAME", "The member to promote");
     let wait = || flag(WAIT, "Wait until all members have applied the change");
     let setting = |id, help| option(id, "KEY=VALUE", help).action(ArgAction::Append);
@@ -299,18 +318,20 @@ fn cluster_actions() -> Vec<Command> {
             scheduled(),
             flag(IF_HARMLESS, "Refuse if a database would not work, or would lose unlogged rows or a slot in use")
                 .conflicts_with(SCHEDULED),
+            accept(HARMS_OF_SWITCHOVER),
         ]),
         command("failover", "Promote a replica, even if there is no leader", [cluster(), group(), force()])
             .args([candidate(), option(SITE, "SITE", "Accept only a candidate in this site")]),
         command("pause", "Turn automatic failover off (maintenance mode)", [cluster(), group(), wait()]),
         command("resume", "Turn automatic failover on again", [cluster(), group(), wait()])
-            .arg(flag(FORCE, "Resume even beside a primary that has no agent; that can give two primaries")),
+            .args([flag(FORCE, force_resume), accept(const { &[TwoPrimaries.text()] })]),
         command("edit-config", "Change the dynamic configuration", [cluster(), group(), force()]).args([
             setting(SET, "Set a key, with dots between levels; null removes it. Repeatable").short('s'),
             setting(PG, "Short for -s postgresql.parameters.KEY=VALUE").short('p'),
             option(APPLY, "FILE", "Merge this YAML file into the configuration; - is standard input"),
             option(REPLACE, "FILE", "Replace the configuration with this YAML file; - is standard input"),
             flag(QUIET, "Do not show the diff").short('q'),
+            accept(const { &[UnsafeSettings.text(), TwoPrimaries.text()] }),
         ]),
         command("demote-cluster", "Turn the cluster into a standby cluster", [cluster(), group(), force()]).args([
             option(HOST, "HOST", "The host to stream from; separate several with commas"),
@@ -481,6 +502,7 @@ fn declared_state(prog: &str) -> Vec<Command> {
                 flag(PRUNE, "Permit the removal of slots and of the backup settings"),
                 flag(RESTART, "Apply the pending restarts, one member at a time"),
                 flag(SYNTAX, "Only read the file, which needs no cluster").conflicts_with_all([CHECK, PRUNE, RESTART]),
+                accept(HARMS_OF_SWITCHOVER).requires(RESTART),
             ]),
     ]
 }
@@ -547,6 +569,13 @@ fn url() -> Arg {
 
 fn force() -> Arg {
     flag(FORCE, "Do not prompt for confirmation or for missing values")
+}
+
+fn accept(harms: &'static [&'static str]) -> Arg {
+    option(ACCEPT, "HARM", "Go ahead despite this harm; separate several with commas")
+        .value_parser(Kind::OneOf(harms))
+        .value_delimiter(',')
+        .action(ArgAction::Append)
 }
 
 fn format() -> Arg {

@@ -28,7 +28,7 @@ pub struct Invocation {
 }
 
 impl Invocation {
-    /// Without `--strict`, the JSON of `remove` is patronictl's list of the members.
+    /// Unless the command is strict, the JSON of `remove` is patronictl's list of the members.
     pub fn prints_report(&self) -> bool {
         let option = if self.command == "remove" && self.args.flag(STRICT) { FORMAT } else { REPORT };
         self.args.text(option) == Some("json")

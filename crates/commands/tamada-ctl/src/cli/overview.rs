@@ -3,7 +3,7 @@
 use clap::Command;
 use tamada_config::help::{Width, with_overview};
 
-use super::{GROUP, STRICT};
+use super::{ACCEPT, GROUP, IF_HARMLESS, PATRONICTL, STRICT};
 
 const EVERYDAY: [&str; 12] = [
     "list",
@@ -58,21 +58,25 @@ pub fn for_screen(root: Command, prog: &str, width: Width) -> Command {
         let destructive = width.commands("This can give two primaries; read its help first:", &store, &["recover"]);
         with_overview(store, &[safe, destructive])
     };
+    let root = root.mut_args(|arg| if arg.get_id() == STRICT { arg.hide(prog != PATRONICTL) } else { arg });
     with_overview(width.apply(root), &overview).mut_subcommands(|command| {
         let command = if command.get_name() == "store" { store(command) } else { command };
-        with_own_flags(command, width)
+        with_own_flags(command, width, prog == PATRONICTL)
     })
 }
 
 /// Hides the options that do not matter to the command. It still accepts them.
-fn with_own_flags(command: Command, width: Width) -> Command {
+fn with_own_flags(command: Command, width: Width, is_patronictl: bool) -> Command {
     let only_prints = LISTINGS.contains(&command.get_name()) || command.is_subcommand_required_set();
-    width.apply(command).mut_subcommands(|inner| with_own_flags(inner, width)).mut_args(|arg| {
-        match arg.get_id().as_str() {
-            GROUP => arg.hide(true),
-            STRICT => arg.hide(only_prints),
-            _ => arg,
-        }
+    width.apply(command).mut_subcommands(|inner| with_own_flags(inner, width, is_patronictl)).mut_args(|arg| match arg
+        .get_id()
+        .as_str()
+    {
+        GROUP => arg.hide(true),
+        STRICT => arg.hide(only_prints || !is_patronictl),
+        IF_HARMLESS => arg.hide(!is_patronictl),
+        ACCEPT => arg.hide(is_patronictl),
+        _ => arg,
     })
 }
 
@@ -99,7 +103,7 @@ mod tests {
         let listed = |line| ["--group", "--strict", "--format"].map(|option| help(line).contains(option));
         assert_eq!(listed("why --help"), [false, false, true]);
         assert_eq!(listed("hba --help"), [false, false, false]);
-        assert_eq!(listed("pause --help"), [false, true, true]);
+        assert_eq!(listed("pause --help"), [false, false, true]);
         let words = ["dsn", "--group", "1", "--strict", "-f", "json"].map(str::to_owned);
         assert!(crate::cli::parse("tamadactl", &words).is_ok());
     }

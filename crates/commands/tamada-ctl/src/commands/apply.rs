@@ -48,7 +48,7 @@ fn has_webhook(ctx: &Context, named: &NamedCluster) -> bool {
 }
 
 pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
-    ctx.console.report.is_strict = true;
+    (ctx.console.report.is_strict, ctx.console.report.needs_every_check) = (true, true);
     ctx.console.report.set("diff", "");
     ctx.console.report.set("pending_restart", json!([]));
     let declared = edit_config::read(ctx, args.text(DECLARED).unwrap_or_default(), file::parse).await?;

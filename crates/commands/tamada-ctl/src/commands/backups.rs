@@ -23,7 +23,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let cluster = match ctx.read(&scope, group).await {
         Ok(named) => named.cluster,
         // A script would take the missing tasks for tasks that have not failed.
-        Err(failure) if ctx.is_strict() || !Format::from_args(args).is_table() => return Err(failure),
+        Err(failure) if ctx.needs_every_check() || !Format::from_args(args).is_table() => return Err(failure),
         // The operator needs the list most when the choice is between a restore and `store recover`.
         Err(failure) => ctx.members_without_dcs(&scope, group).await.ok_or(failure)?,
     };
@@ -71,7 +71,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         let Err(why) = other else { continue };
         let message = format!("Cannot read repo{repo}: {why}");
         // Scripts written for 0.3.0 get the exit code of the first repository.
-        if *repo == 1 || ctx.is_strict() {
+        if *repo == 1 || ctx.needs_every_check() {
             result = Err(Failure::Command(message));
         } else {
             ctx.console.warn(message);

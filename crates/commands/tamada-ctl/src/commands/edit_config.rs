@@ -13,12 +13,13 @@ use std::fs::File;
 use std::path::Path;
 
 use serde_json::Value;
-use tamada_config::dynamic::{LAST_VALID, Resolved, in_force, review_change};
+use tamada_config::dynamic::{LAST_VALID, Resolved, in_force, review_change, side_effects};
 use tamada_config::yaml;
 use tamada_dcs::WriteResult;
-use tamada_model::{Document, MemberName, document};
+use tamada_model::{Document, HarmName, MemberName, document};
 use tamada_wire::rest::ClusterMode;
 
+use crate::accept;
 use crate::cli::{APPLY, Args, FORCE, PG, QUIET, REPLACE, SET};
 use crate::context::{Context, require_done};
 use crate::failure::Failure;
@@ -39,8 +40,12 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let mut written = (*before.value).clone();
     written.shift_remove(LAST_VALID);
     let (after, given) = changed(ctx, args, &named.scope, &written).await?;
-    if ctx.is_strict() {
-        require_valid(ctx, &named, &without(&written, &given), &after).await?;
+    if ctx.is_strict()
+        && !accept::accepted(args).contains(&HarmName::UnsafeSettings)
+        && let Err(refusal) = require_valid(ctx, &named, &without(&written, &given), &after).await
+    {
+        let kept = if uses_editor(args) { editor::keep(ctx, &named.scope, &after) } else { None };
+        return Err(refusal.with_hints(kept.into_iter().chain(accept::hint(ctx, [HarmName::UnsafeSettings]))));
     }
     let dcs = ctx.setup.dcs_config()?.section();
     let Resolved { to_store, mut warnings, .. } = review_change(&before.value, &after, dcs);
@@ -73,7 +78,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     if ends_pause {
         // Here `--force` only stands for the answer to the prompt, so every script has it.
         let mut now = ctx.read_again(&named).await?;
-        super::pause::primaries::check(ctx, &mut now, false).await?;
+        super::pause::primaries::check(ctx, args, &mut now, false).await?;
     }
     let command = format!("{} restart {} --rolling", ctx.prog, named.scope);
     let restart =
@@ -119,7 +124,7 @@ pub(super) fn require_no_mistake(mistakes: &[String]) -> Result<(), Failure> {
     }
 }
 
-/// With `--strict`, nothing is stored that the members would ignore, adjust or refuse.
+/// Nothing is stored that the members would ignore, adjust or refuse.
 async fn require_valid(
     ctx: &mut Context,
     named: &NamedCluster,
@@ -127,6 +132,7 @@ async fn require_valid(
     after: &Document,
 ) -> Result<(), Failure> {
     let dcs = ctx.setup.dcs_config()?.section();
+    super::apply::require_none(&side_effects(&in_force(before), &in_force(after)))?;
     let known = review_change(before, before, dcs).warnings;
     let mut problems = review_change(before, after, dcs).warnings;
     problems.retain(|problem| !known.contains(problem));
@@ -144,6 +150,10 @@ pub(super) fn unknown_preferred_leader(named: &NamedCluster, config: &Document) 
         .then(|| format!("preferred_leader is {name}, but the cluster has no such member{hint}"))
 }
 
+fn uses_editor(args: &Args) -> bool {
+    ![SET, PG, APPLY, REPLACE].into_iter().any(|id| args.flag(id))
+}
+
 /// Applies `--replace`, then `--apply`, then `-s` and `-p`. Without any of them, opens the editor. Also returns the values
 /// that the options give.
 async fn changed(
@@ -153,7 +163,7 @@ async fn changed(
     before: &Document,
 ) -> Result<(Document, Document), Failure> {
     let settings = change::settings(args.texts(SET), args.texts(PG))?;
-    if settings.is_empty() && args.text(APPLY).is_none() && args.text(REPLACE).is_none() {
+    if uses_editor(args) {
         return Ok((editor::edit(ctx, scope, before).await?, Document::new()));
     }
     let (mut after, mut given) = (before.clone(), Document::new());

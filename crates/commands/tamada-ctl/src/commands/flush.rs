@@ -32,6 +32,10 @@ async fn flush_restarts(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
             continue;
         }
         let result = ctx.call(name, member, routes::CancelRestart::request()).await;
+        if result.is_err() && member.scheduled_restart.is_none() && !ctx.needs_every_check() {
+            ctx.console.print_warnings([format!("{name} does not respond; its key shows no scheduled restart")]);
+            continue;
+        }
         let Some(response) = outcomes.record(&mut ctx.console, name, result) else { continue };
         match response.status {
             200 => ctx.console.print(format_args!("Success: flush scheduled restart for member {name}")),

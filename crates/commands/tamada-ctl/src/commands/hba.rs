@@ -150,17 +150,17 @@ async fn plan(
             report.insert(0, format!("Copied {} rules from pg_hba.conf to the dynamic configuration", before.len()))
         }
     }
-    let verdicts = approval(ctx, named, &before, &after).await?;
+    let verdicts = Survey::take(ctx, named, Some(&after)).await;
+    verdicts.require_approval()?;
+    require_support(&verdicts, &before, &after)?;
     Ok(Change::Write(json!({"postgresql": {"pg_hba": after}}), (report, verdicts)))
 }
 
-async fn approval(ctx: &Context, named: &NamedCluster, before: &[String], after: &[String]) -> Result<Survey, Failure> {
-    let verdicts = Survey::take(ctx, named, Some(after)).await;
-    verdicts.require_approval()?;
+fn require_support(verdicts: &Survey, before: &[String], after: &[String]) -> Result<(), Failure> {
     if after.iter().any(|text| members::is_in(text) && !before.contains(text)) {
         verdicts.require_all("An agent that does not know {members} could not load this rule")?;
     }
-    Ok(verdicts)
+    Ok(())
 }
 
 /// The checks of `hba add`, for each list that a new configuration puts in force in some role.
@@ -171,6 +171,11 @@ pub async fn check_edit(ctx: &mut Context, named: &NamedCluster, after: &Documen
         |key| [&before, after].map(|config| list_at(config, key).or_else(|| configured(config)).unwrap_or_default());
     for [old, new] in BTreeSet::from(ROLES.map(lists)).into_iter().filter(|[old, new]| old != new) {
         if new.is_empty() {
+            // A list that no member uses may go.
+            let survey = Survey::take(ctx, named, None).await;
+            if !ctx.needs_every_check() && survey.statuses().all(|(_, status)| status.overridden_by.is_some()) {
+                continue;
+            }
             return Err(Failure::command(
                 "Without rules in postgresql.pg_hba, the old ones would stay, and new members get none",
             ));
@@ -181,7 +186,15 @@ pub async fn check_edit(ctx: &mut Context, named: &NamedCluster, after: &Documen
             line::check(rule)
                 .map_err(|error| Failure::Command(format!("Cannot add '{}': {error}", line::masked(rule))))?;
         }
-        let verdicts = approval(ctx, named, &old, &new).await?;
+        let verdicts = Survey::take(ctx, named, Some(&new)).await;
+        if ctx.needs_every_check() {
+            verdicts.require_approval()?;
+        }
+        let unchecked = verdicts.require_no_objection()?;
+        ctx.console.print_warnings(unchecked.map(|causes| format!("no member could check the rules{causes}")));
+        if ctx.needs_every_check() || verdicts.has_old_agent() {
+            require_support(&verdicts, &old, &new)?;
+        }
         if ROLES.iter().all(|key| list_at(&before, key).is_none()) {
             verdicts.require_no_override()?;
         }

@@ -85,7 +85,7 @@ async fn show_clusters(ctx: &mut Context, args: &Args, format: Format, columns: 
                     super::version::show_servers(ctx, &named.cluster).await;
                 }
             }
-            if ctx.is_strict() {
+            if watch::ends_at_failure(ctx, args) {
                 ctx.console.report.verdict(&Ok(()))?;
             }
             ctx.print_dcs_advice();

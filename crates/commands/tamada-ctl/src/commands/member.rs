@@ -44,7 +44,9 @@ pub async fn remove(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let (target, nodes) = check(ctx, &mut named, word).await?;
     if named.cluster.leader_name() == Some(&target.name) {
         let candidates = switchover::open_race(&named, None);
-        switchover::harm::Check::fresh(ctx, &named.cluster, &candidates).await.warn(ctx, &candidates);
+        let check = switchover::harm::Check::fresh(ctx, &named.cluster, &candidates).await;
+        check.require_accepted(ctx, args, &candidates)?;
+        check.warn(ctx, &candidates);
     }
     if !args.flag(FORCE) {
         plan::steps(&named, &target).iter().for_each(|step| ctx.console.print(step));

@@ -52,7 +52,7 @@ pub async fn show(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
             return Err(Failure::Command(message).with_hints(["run this on another database host".to_owned()]));
         }
         Ok(named) => local = local.with_secrets(in_dcs(&local, &named.cluster)),
-        Err(failure) if ctx.is_strict() => return Err(failure),
+        Err(failure) if ctx.needs_every_check() => return Err(failure),
         Err(_) => ctx.console.warn("The DCS cannot be read; this is the last password that this host knows"),
     }
     let password = login(&local, name).1.ok_or_else(|| Failure::Command(format!("No password is set for {user}")))?;

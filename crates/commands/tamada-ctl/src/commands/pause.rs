@@ -52,7 +52,7 @@ pub async fn run(ctx: &mut Context, args: &Args, action: Action) -> Result<(), F
         return Err(Failure::Already(format!("Cluster is {state}")));
     }
     if action == Action::Resume {
-        primaries::check(ctx, &mut named, args.flag(FORCE)).await?;
+        primaries::check(ctx, args, &mut named, args.flag(FORCE)).await?;
     }
     let body = json!({"pause": action.pauses().then_some(true)});
     for (name, member) in leader_first(&named) {

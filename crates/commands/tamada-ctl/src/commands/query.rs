@@ -41,7 +41,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         match execute(&mut ctx.console, &cluster, args, &info, &sql).await {
             Ok(Some(result)) => output.print_result(&mut ctx.console, result),
             Ok(None) => {}
-            Err(error) if ctx.is_strict() => return Err(Failure::Command(describe(&error, args).1)),
+            Err(error) if watch::ends_at_failure(ctx, args) => return Err(Failure::Command(describe(&error, args).1)),
             // The exit code stays 0, as in patronictl.
             Err(error) => {
                 let (summary, detail) = describe(&error, args);

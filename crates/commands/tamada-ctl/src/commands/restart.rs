@@ -10,6 +10,7 @@ use tamada_api::routes;
 use tamada_model::{Member, MemberName, ScheduledRestart, units};
 use tamada_wire::keys::parse_member;
 
+use super::switchover::harm::Check;
 use crate::cli::{ANY, Args, FORCE, PENDING, PG_VERSION, ROLLING, TIMEOUT};
 use crate::clock::{self, When};
 use crate::context::Context;
@@ -34,23 +35,11 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     }
     let question = format!("When should the restart take place (e.g. {}) ", clock::in_an_hour());
     let when = When::ask(ctx, args, &question).await?;
-    if when == When::Now && args.flag(PENDING) && ctx.is_strict() {
-        // Right after `edit-config`, the member keys do not show the pending restart yet.
-        let settled = super::reload::settled(ctx, &clusters, &chosen).await?;
-        chosen = settled
-            .into_iter()
-            .filter(|(_, _, status)| status.pending_restart.is_some())
-            .map(|(name, ..)| name)
-            .collect();
-    } else if when == When::Now && args.flag(PENDING) {
-        chosen.retain(|name| clusters.member(name).pending_restart);
+    if when == When::Now && args.flag(PENDING) {
+        chosen = pending(ctx, &clusters, chosen).await?;
     }
-    for name in chosen.iter().filter(|name| clusters.member(name).pending_restart) {
-        let check =
-            super::switchover::harm::Check::fresh(ctx, &clusters.of(name).cluster, std::slice::from_ref(name)).await;
-        if let Some(harm) = check.cluster.harm_of_restart(name) {
-            ctx.console.print_error(&format!("Warning: {name} {harm}"));
-        }
+    for name in &chosen {
+        check_harm(ctx, args, clusters.of(name), name).await?;
     }
     confirm(ctx, args, &chosen, &when).await?;
     let version = ask_version(ctx, args).await?;
@@ -69,6 +58,46 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     }
     let body = body(args, &when, version);
     restart_each(ctx, args, &clusters, &chosen, &body).await
+}
+
+/// Those of the members that have a pending restart.
+async fn pending(
+    ctx: &mut Context,
+    clusters: &Clusters,
+    mut names: Vec<MemberName>,
+) -> Result<Vec<MemberName>, Failure> {
+    // Right after `edit-config`, the member keys do not show the pending restart yet.
+    if ctx.is_strict() {
+        match super::reload::settled(ctx, clusters, &names).await {
+            Ok(settled) => {
+                let pending = settled.into_iter().filter(|(.., status)| status.pending_restart.is_some());
+                return Ok(pending.map(|(name, ..)| name).collect());
+            }
+            Err(Failure::Command(cause)) if !ctx.needs_every_check() => {
+                ctx.console.print_warnings([format!("{cause}; the member keys decide what is pending")]);
+            }
+            Err(failure) => return Err(failure),
+        }
+    }
+    names.retain(|name| clusters.member(name).pending_restart);
+    Ok(names)
+}
+
+/// Refuses a restart after which a working database would not run. `patronictl` only warns.
+async fn check_harm(ctx: &mut Context, args: &Args, named: &NamedCluster, name: &MemberName) -> Result<(), Failure> {
+    // The key shows a change only after an HA cycle, so an agent that has the check is asked in any case.
+    let may_refuse = !ctx.is_patronictl();
+    if !named.cluster.member(name).is_some_and(|key| key.pending_restart || may_refuse && key.agent.is_some()) {
+        return Ok(());
+    }
+    let alone = std::slice::from_ref(name);
+    let check = Check::fresh(ctx, &named.cluster, alone).await;
+    if may_refuse && check.is_serving(name) {
+        rolling::check_restarts(ctx, args, &check, alone)
+            .map_err(|harm| Failure::Command(format!("No member was restarted: {harm}")))?;
+    }
+    ctx.console.print_warnings(check.cluster.harm_of_restart(name).map(|harm| format!("{name} {harm}")));
+    Ok(())
 }
 
 /// Whether the member has this very restart scheduled. Its key may still show one that was cancelled.
@@ -180,7 +209,7 @@ async fn restart_each(
     for (position, name) in chosen.iter().enumerate() {
         ctx.console.group = clusters.of(name).group;
         let member = clusters.member(name);
-        if args.flag(FORCE) && scheduled && (member.scheduled_restart.is_some() || ctx.is_strict()) {
+        if scheduled && replaces_schedule(ctx, args, name, member).await? {
             cancel_scheduled_restart(ctx, member, name).await;
         }
         let request = routes::Restart::request(body).within(request_timeout(args, clusters.of(name)));
@@ -222,6 +251,21 @@ async fn restart_each(
 
 fn restarted_or_skipped(response: &Response) -> bool {
     matches!(response.status, 200 | 202) || outcome::is_skipped(response)
+}
+
+/// Whether a new schedule replaces the member's present one. `patronictl` does not ask, and needs `--force` for that.
+async fn replaces_schedule(
+    ctx: &mut Context,
+    args: &Args,
+    name: &MemberName,
+    member: &Member,
+) -> Result<bool, Failure> {
+    let has_schedule = member.scheduled_restart.is_some();
+    if args.flag(FORCE) {
+        return Ok(has_schedule || ctx.is_strict());
+    }
+    let question = format!("Replace the restart that is scheduled on {name}?");
+    Ok(has_schedule && !ctx.is_patronictl() && ctx.console.confirm(&question).await?)
 }
 
 /// Cancels the old schedule before a new one is set. Prints only failures.

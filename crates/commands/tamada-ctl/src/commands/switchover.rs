@@ -13,9 +13,9 @@ use serde_json::{Value, json};
 use tamada_api::client::{CallError, Response};
 use tamada_api::routes;
 use tamada_diagnose::vip::PrimaryAddresses;
-use tamada_model::{CandidateRule, Cluster, FailoverRequest, HarmKind, MemberName, Obstacle, Site};
+use tamada_model::{CandidateRule, Cluster, FailoverRequest, MemberName, Obstacle, Site};
 
-use crate::cli::{Args, CANDIDATE, CLUSTER, FORCE, IF_HARMLESS, LEADER};
+use crate::cli::{Args, CANDIDATE, CLUSTER, FORCE, LEADER};
 use crate::clock::{self, When};
 use crate::commands::operation::{PROGRESS_INTERVAL, Steps};
 use crate::commands::reload::loop_wait;
@@ -229,11 +229,7 @@ async fn confirm_harm(
     candidates: &[MemberName],
 ) -> Result<(), Failure> {
     let check = Check::fresh(ctx, &named.cluster, candidates).await;
-    let harms = check.harms(candidates, HarmKind::Loses).join("; ");
-    if args.flag(IF_HARMLESS) && !harms.is_empty() {
-        let hint = "correct that, name another candidate, or accept it without --if-harmless".to_owned();
-        return Err(Failure::Command(format!("Cannot switch over: {harms}")).with_hints([hint]));
-    }
+    check.require_accepted(ctx, args, candidates)?;
     let names = check.warn(ctx, candidates).join(" or ");
     if names.is_empty() {
         return Ok(());

@@ -74,6 +74,11 @@ impl<'e> Runner<'e> {
     fn run(&self, words: &[String], answers: &[String]) -> Vec<String> {
         self.directory.write("ctl.yml", &(self.config.join("\n") + "\n"));
         let mut words: Vec<String> = words.iter().map(|word| self.filled(word)).collect();
+        let prog = if words.first().is_some_and(|word| word == "tamadactl") {
+            words.remove(0)
+        } else {
+            "patronictl".to_owned()
+        };
         // A command that starts with `raw` gets no `-c` option.
         match words.first().map(String::as_str) {
             Some("raw") => drop(words.remove(0)),
@@ -83,7 +88,7 @@ impl<'e> Runner<'e> {
         let answers: Vec<&str> = answers.iter().map(String::as_str).collect();
         let console = Console::scripted(Box::new(out.clone()), Box::new(err.clone()), &answers);
         self.member.take_requests();
-        let code = tamada_ctl::run(&words, "patronictl", Env::new(self.env.clone()), console);
+        let code = tamada_ctl::run(&words, &prog, Env::new(self.env.clone()), console);
         let masks = self.masks();
         let requests: String = self.member.take_requests().into_iter().map(|line| line + "\n").collect();
         let mut transcript = gutter(">", &masks.apply(&requests));

@@ -461,6 +461,7 @@ impl Handover {
         let differences = cluster.differences(to).unwrap_or_default();
         let successor = cluster.member(to).and_then(|key| key.equivalence.as_deref());
         let lost = self.stakes.iter().flat_map(|(leader, declared)| leader.lost_on(successor, declared));
+        let lost = lost.map(|(_, what)| what);
         let lacks = lost.map(|what| format!("lacks {what}")).chain(differences.iter().take(3).cloned());
         let differs: String = lacks.map(|text| format!("; {to} {text}")).collect();
         let text = format!("{kind} from {from} to {to}{why}; it took {took} and {loss}{differs}");

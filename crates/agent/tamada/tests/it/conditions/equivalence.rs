@@ -50,6 +50,9 @@ fn differences_are_reported_until_they_are_cured_and_a_switchover_asks() {
         // What the leader lacks too is no reason to ask.
         let warning = format!("{name} lacks the library counter");
         let switchover = format!("tamadactl switchover --leader {} --candidate {name}", NAMES[primary]);
+        let refused = hosts.run(0, &format!("{switchover} --force")).unwrap_err();
+        let switchover = format!("{switchover} --accept broken-database");
+        assert!(refused.contains(&warning) && refused.contains("--force --accept broken-database"), "{refused}");
         let refused = hosts.run(0, &format!("echo n | {switchover}")).unwrap_err();
         assert!(refused.contains(&warning) && refused.contains("may become the leader?"), "{refused}");
         assert!(!refused.contains("citext"), "{refused}");

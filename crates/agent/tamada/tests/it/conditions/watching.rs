@@ -13,7 +13,10 @@ fn findings_are_sent_once_unless_silenced_and_the_next_leader_ends_them() {
         assert!(hosts.output("notify silence restart --for 1h").contains("cannot silence 'restart'"));
         assert!(hosts.output("notify silence restart-pending --remove").contains("is not silenced"));
         hosts.succeeds(2, "tamadactl notify silence restart-pending --for 1h");
-        hosts.succeeds(0, "tamadactl edit-config --force -p max_files_per_process=900 -s private_typo=1");
+        hosts.succeeds(
+            0,
+            "tamadactl edit-config --force -p max_files_per_process=900 -s private_typo=1 --accept unsafe-settings",
+        );
 
         let pending = hosts.event("restart-pending", |event| event["kind"] == "restart-pending");
         assert!(pending["text"].as_str().unwrap().contains("max_files_per_process"), "{pending}");

@@ -154,7 +154,10 @@ fn a_replica_that_could_not_archive_or_admits_other_clients_is_found() {
     let rule = "host all all 10.20.0.0/24 scram-sha-256";
     let allow = |index| edit(index, "pg_hba: [", &format!("pg_hba: ['{rule}', "));
     let configure = |rules: Value| {
-        let (output, code) = cluster.ctl(0, &["edit-config", "--force", "-s", &format!("postgresql.pg_hba={rules}")]);
+        // The removal needs no flag, because a hint gives that command.
+        let accept = if rules.is_null() { "--force" } else { "--accept=unsafe-settings" };
+        let setting = format!("postgresql.pg_hba={rules}");
+        let (output, code) = cluster.ctl(0, &["edit-config", "--force", accept, "-s", &setting]);
         assert_eq!(code, Some(0), "{output}");
     };
     configure(json!([rule]));

@@ -32,7 +32,7 @@ fn set_up(hosts: &Hosts) -> usize {
     fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
     fails(hosts, "backup", "has no backup repository");
     hosts.succeeds(0, "mkdir repo; tamadactl backups setup --force --repo $PWD/repo");
-    ctl(hosts, "edit-config --force -s backup.schedule=null");
+    ctl(hosts, "edit-config --force -s backup.schedule=null --accept unsafe-settings");
     usize::from(hosts.wait_for_replicas(OPERATOR, 1) == "db2")
 }
 

@@ -232,7 +232,7 @@ fn an_operators_own_configuration_gets_the_schedule_and_stays_as_it_is() {
         let output = hosts.succeeds(0, "tamadactl backups setup");
         assert!(output.contains("repository host vault") && output.contains("verify:") && !output.contains("full:"));
         fs::write(&own, text(0)).unwrap();
-        hosts.succeeds(0, "tamadactl edit-config --force -s backup.schedule=null");
+        hosts.succeeds(0, "tamadactl edit-config --force -s backup.schedule=null --accept unsafe-settings");
 
         hosts.succeeds(0, "tamadactl backups setup && tamadactl backups verify");
         for _ in 0..2 {
@@ -283,7 +283,7 @@ fn the_first_try_succeeds_whatever_came_before() {
         archive_wal(&hosts, 0);
         set_up(&second, 2);
 
-        hosts.succeeds(0, "tamadactl edit-config --force -s backup=null -p archive_mode=on");
+        hosts.succeeds(0, "tamadactl edit-config --force -s backup=null -p archive_mode=on --accept unsafe-settings");
         wait("no command", || sql(&hosts, 0, "show archive_command").is_empty().then_some(()));
         sql(&hosts, 0, "alter system set archive_command = 'cd .'");
         sql(&hosts, 0, "select pg_reload_conf()");

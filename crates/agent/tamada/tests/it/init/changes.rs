@@ -147,7 +147,7 @@ fn an_update_changes_only_addresses_and_certificates() {
 fn edit_config_warns_of_a_refused_parameter_even_on_a_witness() {
     Hosts::with_a_past(|hosts| {
         let edit = |options: &str| hosts.succeeds(2, &format!("tamadactl edit-config -q --force {options} 2>&1"));
-        let output = edit("-p wrok_mem=1MB -s postgresql.parameters_replica.work_mem=much");
+        let output = edit("-p wrok_mem=1MB -s postgresql.parameters_replica.work_mem=much --accept unsafe-settings");
         assert!(output.contains("parameter \"wrok_mem\"") && output.contains("invalid value=much"), "{output}");
         assert_eq!(edit("-p work_mem=8MB -p app.own=1"), "Configuration changed\n");
     });

@@ -57,7 +57,7 @@ fn refusals_change_nothing(hosts: &Hosts) {
         fails(hosts, &format!("slots: {{cdc: {{{slot}}}}}"), "", false, expected);
     }
     fails(hosts, "{check_timeline: true, notify: {webhook: '********'}}", "", false, "no webhook");
-    super::refused(hosts, "tamadactl edit-config --force --strict -p shared_buffers=7TB", "Nothing was changed");
+    super::refused(hosts, "tamadactl edit-config --force -p shared_buffers=7TB", "Nothing was changed");
     assert_eq!(apply(hosts, &export, "--check --prune --restart", 0)["changed"], false);
 }
 
@@ -66,7 +66,8 @@ fn refusals_change_nothing(hosts: &Hosts) {
 fn a_file_is_checked_applied_everywhere_and_changes_nothing_the_second_time() {
     Hosts::with_a_past(|mut hosts| {
         refusals_change_nothing(&hosts);
-        hosts.succeeds(0, "tamadactl edit-config --force -p temp_buffers=lots -p 'archive_command=cp %p /absent'");
+        let settings = "-p temp_buffers=lots -p 'archive_command=cp %p /absent'";
+        hosts.succeeds(0, &format!("tamadactl edit-config --force {settings} --accept unsafe-settings"));
         fails(&hosts, "postgresql: {parameters: {work_mem: 7MB, temp_buffers: lots}}", "", false, "invalid value");
         let file = format!(
             "backup: {{repository: {}}}\npostgresql:\n  pg_hba: [hostssl app app all md5]\n  parameters:\n    \

@@ -43,13 +43,13 @@ fn rules_are_checked_loaded_everywhere_and_follow_the_membership() {
             ("add 'host replication all 10.0.0.2/32 reject'", "replication user replicator from 10.0.0.2"),
             ("add 'hostssl all rewinder all cert' --before 1", "rewind user rewinder"),
             ("add 'local a a peer' --before 0", "--before must be from 1 to 7"),
-            ("remove 'local a a peer'", "no such rule"),
             ("remove main 1", "Hint: rule 1 is '"),
             (&format!("remove '{}'", member_rule("{members}")), "lock the agents out"),
             (&format!("remove '{}'", member_rule("127.0.0.1/32")), "superuser postgres from 127.0.0.1"),
         ] {
             refused(&hosts, &format!("tamadactl hba {arguments}"), expected);
         }
+        prints(&hosts, 0, "tamadactl hba remove 'local a a peer'", "no such rule");
         assert_eq!(hosts.succeeds(0, "tamadactl show-config"), config);
 
         assert!(!is_admitted(&hosts, 0));
@@ -137,7 +137,8 @@ fn a_released_cluster_is_migrated_while_it_serves_and_then_extended() {
         let pids = [0, 1].map(|host| pid(&hosts, host));
         hosts.wait_until_healthy(0);
         refused(&hosts, "tamadactl hba add 'local a a peer'", "tamada init migrate");
-        prints(&hosts, 0, "tamadactl edit-config --force -s 'postgresql.pg_hba=[local a a peer]'", "overridden on db2");
+        let list = "tamadactl edit-config --force -s 'postgresql.pg_hba=[local a a peer]' --accept unsafe-settings";
+        prints(&hosts, 0, list, "overridden on db2");
         wait("doctor reports it", || hosts.run(0, "tamadactl doctor").err()?.find("hba-overridden"));
         refused(&hosts, MIGRATE, "\n-local a a peer");
         hosts.succeeds(0, "tamadactl edit-config --force -s postgresql.pg_hba=null");

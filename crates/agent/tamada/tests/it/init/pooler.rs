@@ -247,7 +247,7 @@ fn a_pooler_gets_only_ordinary_users_and_only_while_it_is_registered() {
         assert!(secrets.lines().count() > 5 && !secrets.lines().any(|secret| files.contains(secret)));
         assert_eq!(hosts.succeeds(APP, "stat -c %a etc/pgbouncer.key etc/pgbouncer.users"), "600\n600\n");
         refused(&hosts, "tamadactl pooler add main app1", "needs a name and an address");
-        refused(&hosts, "tamadactl pooler remove main app1", "There is no pooler app1");
+        assert!(hosts.succeeds(0, "tamadactl pooler remove main app1").contains("There is no pooler app1"));
 
         let pgbouncer = start_pgbouncer(&hosts, SYSTEM);
         hosts.succeeds(0, "tamadactl hba add 'host all tamada_pooler_app1 all reject'");

@@ -80,7 +80,8 @@ fn the_prompts_come_before_any_change_and_a_rollback_is_no_failover() {
         let postmaster = hosts.cluster.postmaster(primary);
         assert_has(&hosts.succeeds(primary, "tamadactl upgrade"), &["No upgrade has been requested"]);
         assert_has(&fails("tamadactl upgrade --abort --check"), &["cannot be used with"]);
-        assert_has(&fails("tamadactl upgrade --to 15"), &["15 is not newer"]);
+        assert_has(&fails("tamadactl upgrade --to 14"), &["14 is not newer"]);
+        assert_has(&hosts.succeeds(primary, "tamadactl upgrade --to 15"), &["The cluster runs PostgreSQL 15"]);
         assert_has(&fails("tamadactl upgrade --to 99"), &["The check has failed", "not installed", "postgresql-99"]);
         assert_has(&hosts.succeeds(primary, "tamadactl upgrade"), &["No upgrade is in progress", "check again"]);
         assert_has(&fails("tamadactl upgrade --rollback"), &["no major upgrade is in progress"]);

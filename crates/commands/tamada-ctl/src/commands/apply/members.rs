@@ -32,7 +32,7 @@ async fn ask(
     Ok(ctx.ask(name, member, if body.proposed.is_some() { request } else { request.within(STATUS_TIMEOUT) }).await?)
 }
 
-/// The members' objections. At least one member must have tried the parameters.
+/// The members' objections. If every check is needed, at least one member must have tried the parameters.
 pub async fn try_parameters(ctx: &mut Context, named: &NamedCluster, after: &Document) -> Vec<String> {
     let before = named.config_in_force();
     let [old, new] = [&before, after].map(|config| value_at(config, "postgresql.recovery_conf"));
@@ -58,13 +58,17 @@ pub async fn try_parameters(ctx: &mut Context, named: &NamedCluster, after: &Doc
             Ok(ParametersResponse { warnings, .. }) => {
                 warnings.into_iter().for_each(|text| objections.entry(text).or_default().push(name.as_str()));
             }
-            Err(refusal @ NoStatus::Refused(_)) => return vec![format!("{name} {refusal}")],
+            Err(refusal @ NoStatus::Refused(_)) if ctx.needs_every_check() => return vec![format!("{name} {refusal}")],
             Err(cause) => unchecked.push(format!("{name} {cause}, and has not tried the parameters")),
         }
     }
     ctx.console.print_warnings(&unchecked);
     if unchecked.len() == members.len() {
-        return vec!["no member could try the parameters".to_owned()];
+        let untried = vec!["no member could try the parameters".to_owned()];
+        if ctx.needs_every_check() {
+            return untried;
+        }
+        ctx.console.print_warnings(untried);
     }
     objections.iter().map(|(text, names)| format!("on {}: {text}", names.join(", "))).collect()
 }

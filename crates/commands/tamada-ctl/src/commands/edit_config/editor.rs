@@ -30,6 +30,14 @@ pub async fn edit(ctx: &mut Context, scope: &str, before: &Document) -> Result<D
     Ok(document)
 }
 
+/// Saves edits that were refused, and adds their file to the command line that a hint repeats. Returns its own hint.
+pub fn keep(ctx: &mut Context, scope: &str, edited: &Document) -> Option<String> {
+    let file = write_temp_file(&ctx.env.temp_dir(), scope, &yaml::dump(&Value::Object(edited.clone()))).ok()?;
+    let file = file.display();
+    ctx.words.extend(["--replace".to_owned(), file.to_string()]);
+    Some(format!("the edits are kept: correct {file}, and apply it with --replace {file}"))
+}
+
 /// `$EDITOR`, else `editor`, else `vi`.
 fn find(ctx: &Context) -> Result<PathBuf, Failure> {
     if let Some(editor) = ctx.env.get("EDITOR") {

@@ -122,28 +122,43 @@ impl Survey {
         }
     }
 
-    /// No member may object, and at least one PostgreSQL must have parsed the rules.
+    /// No member may object or refuse the request, and at least one PostgreSQL must have parsed the rules.
     pub fn require_approval(&self) -> Result<(), Failure> {
+        let unchecked = self.require_no_objection()?;
+        if let Some((name, Err(refusal))) =
+            self.0.iter().find(|(_, status)| matches!(status, Err(NoStatus::Refused(_))))
+        {
+            return Err(Failure::Command(format!("{name} {refusal}")));
+        }
+        let refusal =
+            |causes| Failure::Command(format!("No member could check the rules, so nothing was changed{causes}"));
+        unchecked.map(refusal).map_or(Ok(()), Err)
+    }
+
+    /// If no PostgreSQL has parsed the rules, returns the causes, each after a semicolon.
+    pub fn require_no_objection(&self) -> Result<Option<String>, Failure> {
         let (mut is_accepted, mut unchecked) = (false, self.absences());
-        for (name, status) in &self.0 {
-            match status.as_ref().map(|status| status.verdict.as_ref()) {
-                Ok(Some(Verdict::Accepted)) => is_accepted = true,
-                Ok(Some(Verdict::Unchecked(reason))) => unchecked.push(format!("{name}: {reason}")),
-                Ok(Some(Verdict::Invalid(message))) => {
+        for (name, status) in self.statuses() {
+            match &status.verdict {
+                Some(Verdict::Accepted) => is_accepted = true,
+                Some(Verdict::Unchecked(reason)) => unchecked.push(format!("{name}: {reason}")),
+                Some(Verdict::Invalid(message)) => {
                     return Err(Failure::Command(format!("PostgreSQL on {name} refuses the rules: {message}")));
                 }
-                Ok(Some(Verdict::LocksOut(login))) => {
+                Some(Verdict::LocksOut(login)) => {
                     let hint =
                         "a rule that admits this login must come first; `hba add --before NUMBER` sets the position";
                     let message = format!("This change could lock the agents out of {name}: {login}");
                     return Err(Failure::Command(message).with_hints([hint.to_owned()]));
                 }
-                Err(refusal @ NoStatus::Refused(_)) => return Err(Failure::Command(format!("{name} {refusal}"))),
-                Ok(None) | Err(NoStatus::Down | NoStatus::TooOld | NoStatus::Unreachable(_)) => {}
+                None => {}
             }
         }
-        unchecked.insert(0, "No member could check the rules, so nothing was changed".to_owned());
-        if is_accepted { Ok(()) } else { Err(Failure::Command(unchecked.join("; "))) }
+        Ok((!is_accepted).then(|| unchecked.iter().map(|cause| format!("; {cause}")).collect()))
+    }
+
+    pub fn has_old_agent(&self) -> bool {
+        self.0.values().any(|status| matches!(status, Err(NoStatus::TooOld)))
     }
 }
 

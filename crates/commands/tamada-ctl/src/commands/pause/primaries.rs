@@ -4,9 +4,11 @@
 use std::time::Duration;
 
 use tamada_diagnose::Unfenced;
-use tamada_model::{Member, MemberName, Role, State};
+use tamada_model::{HarmName, Member, MemberName, Role, State};
 
 use super::agentless::{self, Answer};
+use crate::accept;
+use crate::cli::Args;
 use crate::commands::reload::{loop_wait, ttl};
 use crate::context::Context;
 use crate::failure::Failure;
@@ -17,13 +19,14 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time to read a warning and to interrupt. A prompt would stop the scripts that resume.
 const UNFENCED_DELAY: Duration = Duration::from_secs(15);
 
-/// Refuses beside a server that has no agent and answers as a primary, unless the operator `insists`, and warns of the
+/// Refuses beside a server that has no agent and answers as a primary, unless the operator accepts that, and warns of the
 /// other cases. A leader that was just renamed gets the lock when that of its former name expires, so it is waited for.
-pub async fn check(ctx: &mut Context, named: &mut NamedCluster, insists: bool) -> Result<(), Failure> {
+pub async fn check(ctx: &mut Context, args: &Args, named: &mut NamedCluster, is_forced: bool) -> Result<(), Failure> {
+    let is_accepted = accept::accepted(args).contains(&HarmName::TwoPrimaries) || is_forced && ctx.is_patronictl();
     for (name, answer) in agentless::ask(ctx, &named.cluster).await {
         let cause = format!("PostgreSQL on {name} answers as a primary, and no agent responds there to fence it");
         match answer {
-            Answer::Primary if insists => ctx.console.print_error(&format!("Warning: {cause}")),
+            Answer::Primary if is_accepted => ctx.console.print_error(&format!("Warning: {cause}")),
             Answer::Primary => return Err(two_primaries(ctx, named, &cause)),
             Answer::Refused(why) => ctx.console.print_error(&format!(
                 "Warning: PostgreSQL on {name} runs without an agent, and cannot be asked whether it is a primary: {why}"
@@ -33,7 +36,7 @@ pub async fn check(ctx: &mut Context, named: &mut NamedCluster, insists: bool) -
     }
     if let Some(unfenced) = Unfenced::find(&named.cluster, named.mode()) {
         ctx.console.print_error(&format!("Warning: {}", unfenced.warning()));
-        if !insists {
+        if !is_accepted && !is_forced {
             ctx.console.print_error(&format!("Resuming in {} s. Interrupt to stay paused", UNFENCED_DELAY.as_secs()));
             follower::delay(UNFENCED_DELAY).await;
             *named = ctx.read_again(named).await?;
@@ -60,7 +63,8 @@ fn two_primaries(ctx: &Context, named: &NamedCluster, cause: &str) -> Failure {
     Failure::Command(format!("The cluster stays paused, because there could be two primaries: {cause}")).with_hints([
         "start the agent there, stop PostgreSQL with pg_ctl and remove any virtual IP, or power off the host"
             .to_owned(),
-        format!("to accept that risk, run: {} resume {}{group} --force", ctx.prog, named.scope),
+        accept::hint(ctx, [HarmName::TwoPrimaries])
+            .unwrap_or_else(|| format!("to accept that risk, run: {} resume {}{group} --force", ctx.prog, named.scope)),
     ])
 }
 

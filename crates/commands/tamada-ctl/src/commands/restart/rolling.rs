@@ -7,6 +7,7 @@ mod plan;
 mod status;
 mod successor;
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -15,14 +16,13 @@ use tamada_api::client::{Request, Response};
 use tamada_api::routes;
 use tamada_model::document::boolean;
 use tamada_model::restart_parameters::LimitChange;
-use tamada_model::{Action, CandidateRule, HarmKind, MemberName, PendingRestart};
+use tamada_model::{Action, CandidateRule, HarmKind, HarmName, MemberName, PendingRestart};
 use tamada_wire::rest::MemberStatus;
 
-use crate::claim;
 use crate::cli::{ALL, Args, TIMEOUT};
 use crate::commands::operation::left_behind;
 use crate::commands::reload::{RELOAD_TIME, loop_wait};
-use crate::commands::switchover::{self, harm::Check};
+use crate::commands::switchover::{self, harm, harm::Check};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::follower::{self, Follower, Poll};
@@ -30,6 +30,7 @@ use crate::format::Format;
 use crate::members::{self, Columns, NamedCluster};
 use crate::outcome::{describe_call_error, warnings};
 use crate::selection::{self, Selection};
+use crate::{accept, claim};
 use plan::{InPlace, Pass, Pending, Step};
 
 /// `primary_start_timeout` may be 0, to fail over at once after a crash.
@@ -69,13 +70,13 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     check_streaming(ctx, &named, &leader).await.map_err(refused)?;
     let restarted = Vec::from_iter(pending.keys().cloned());
     let check = Check::fresh(ctx, &named.cluster, &Vec::from_iter(before.keys().cloned())).await;
-    check_restarts(&check, &restarted).map_err(refused)?;
+    check_restarts(ctx, args, &check, &restarted).map_err(refused)?;
     let candidates = switchover::open_race(&named, None);
     if let Some(last @ Step::Switchover) = steps.last_mut()
-        && least_harm(&check, &candidates) == Some(HarmKind::Loses)
+        && least_harm(args, &check, &candidates) == Some(HarmKind::Loses)
     {
         *last = Step::Leader(InPlace::KeepsData);
-        ctx.console.print(format_args!("After a switchover, {}", check.harms(&candidates, HarmKind::Loses).join("; ")));
+        ctx.console.print(format_args!("After a switchover, {}", harm::describe(&check.unaccepted(args, &candidates))));
     }
     show_plan(ctx, &named, &leader, &pending, &steps);
     let absent =
@@ -125,15 +126,22 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     Ok(())
 }
 
-fn check_restarts(check: &Check, members: &[MemberName]) -> Result<(), String> {
+pub fn check_restarts(ctx: &Context, args: &Args, check: &Check, members: &[MemberName]) -> Result<(), String> {
+    if accept::accepted(args).contains(&HarmName::BrokenDatabase) {
+        return Ok(());
+    }
     let hint = "Hint: keep that in shared_preload_libraries, or first drop its extension from each database";
     let harm = members.iter().find_map(|name| Some(format!("{name} {}\n{hint}", check.cluster.harm_of_restart(name)?)));
-    harm.map_or(Ok(()), Err)
+    harm.map_or(Ok(()), |harm| Err(with_way_to_accept(ctx, harm)))
 }
 
-/// What even the best of the candidates would cause.
-fn least_harm(check: &Check, candidates: &[MemberName]) -> Option<HarmKind> {
-    candidates.iter().map(|name| check.cluster.worst_harm(name)).min()?
+fn with_way_to_accept(ctx: &Context, refusal: String) -> String {
+    reason(Failure::Command(refusal).with_hints(accept::hint(ctx, [HarmName::BrokenDatabase])))
+}
+
+/// What even the best of the candidates would cause, beyond the accepted harms.
+fn least_harm(args: &Args, check: &Check, candidates: &[MemberName]) -> Option<HarmKind> {
+    candidates.chunks(1).map(|one| check.unaccepted(args, one).first().map(|harm| harm.kind)).min()?
 }
 
 /// A member that stays stopped on purpose has nothing to restart, and reads the configuration when it starts.
@@ -308,13 +316,15 @@ impl Rolling<'_> {
         }
         let now = self.read_unchanged_cluster(ctx).await?;
         let check = Check::fresh(ctx, &now.cluster, &Vec::from_iter(now.cluster.members.keys().cloned())).await;
-        check_restarts(&check, std::slice::from_ref(self.leader))?;
+        check_restarts(ctx, self.args, &check, std::slice::from_ref(self.leader))?;
         let candidates = switchover::open_race(&now, None);
-        let harm = least_harm(&check, &candidates);
+        let (harm, mut harms) = (least_harm(self.args, &check, &candidates), check.unaccepted(self.args, &candidates));
         // A restart in place that fails would promote such a replica too.
         if harm == Some(HarmKind::CannotRun) {
-            let harms = check.harms(&candidates, HarmKind::CannotRun).join("; ");
-            return Err(format!("{harms}, so a database would not work there; {} was not touched", self.leader));
+            harms.retain(|harm| harm.kind == HarmKind::CannotRun);
+            let (harms, leader) = (harm::describe(&harms), self.leader);
+            let refusal = format!("{harms}, so a database would not work there; {leader} was not touched");
+            return Err(with_way_to_accept(ctx, refusal));
         }
         let (status, leader) = if may_switch_over && harm != Some(HarmKind::Loses) {
             let old = self.status(ctx, self.leader).await?;
@@ -322,7 +332,7 @@ impl Rolling<'_> {
             (self.wait_for_new_postmaster(ctx, self.leader, &old).await?, successor)
         } else {
             if may_switch_over {
-                let harms = check.harms(&candidates, HarmKind::Loses).join("; ");
+                let harms = harm::describe(&harms);
                 ctx.console.print(format_args!("Restarting {} in place instead, because {harms}", self.leader));
             }
             (self.restart(ctx, self.leader).await?, self.leader.clone())
@@ -477,7 +487,8 @@ impl Rolling<'_> {
         let is_safe = |name: &MemberName| now.cluster.worst_harm(name) <= Some(HarmKind::Differs);
         let local = successor::in_leaders_site(&now, &statuses).filter(is_safe);
         let race = switchover::open_race(&now, None);
-        let best = race.iter().max_by_key(|name| successor::rank(&now.cluster, name));
+        let unaccepted = |name| Reverse(least_harm(self.args, check, std::slice::from_ref(name)));
+        let best = race.iter().max_by_key(|name| (unaccepted(*name), successor::rank(&now.cluster, name)));
         let candidate = successor::for_slots(&now, &statuses).filter(is_safe);
         let candidate = candidate.or(best.filter(|_| !race.iter().all(is_safe)).cloned());
         let mut possible = candidate.clone().map_or(race, |name| vec![name]);

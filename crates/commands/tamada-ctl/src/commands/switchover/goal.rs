@@ -1,4 +1,4 @@
-//! Whether a switchover or failover has succeeded. With `--strict`, the leader at the end decides.
+//! Whether a switchover or failover has succeeded. For a strict command, the leader at the end decides.
 
 use std::time::Duration;
 
@@ -6,6 +6,7 @@ use tamada_model::{Cluster, FailoverRequest, MemberName, Role, Site, State};
 
 use crate::cli::{Args, CANDIDATE, LEADER, SCHEDULED, SITE};
 use crate::clock::When;
+use crate::commands::reload::ttl;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::follower::{Follower, Poll};
@@ -60,7 +61,8 @@ pub async fn confirm(ctx: &mut Context, named: &NamedCluster, goal: &FailoverReq
             false => Poll::Waiting(failure(&format!("The leader {name} does not confirm that PostgreSQL runs"))),
         })
     };
-    Follower::new(super::request_timeout(named)).until(ctx, named, check).await
+    // A request in the DCS takes effect only when the lock of a lost leader has expired.
+    Follower::new(super::request_timeout(named) + ttl(named)).until(ctx, named, check).await
 }
 
 /// A member reports success when the successor has the lock, which precedes its promotion. `timeout` counts from the

@@ -4,16 +4,28 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
+use tamada_api::client::{CallError, RouteError};
 use tamada_api::routes;
-use tamada_model::{Cluster, HarmKind, Member, MemberName};
+use tamada_model::{Cluster, Harm, HarmKind, Member, MemberName};
 
+use crate::accept;
+use crate::cli::{Args, IF_HARMLESS};
 use crate::context::Context;
+use crate::failure::Failure;
 
 pub struct Check {
     /// With the new results in the members' keys.
     pub cluster: Cluster,
     /// Why a member has no current and complete result.
-    unchecked: BTreeMap<MemberName, String>,
+    unchecked: BTreeMap<MemberName, Unchecked>,
+}
+
+#[derive(thiserror::Error, Debug)]
+enum Unchecked {
+    #[error("its agent has sent no result")]
+    NoResult { is_reachable: bool },
+    #[error("{0}")]
+    Incomplete(String),
 }
 
 impl Check {
@@ -41,11 +53,36 @@ impl Check {
         Self { cluster: cluster.clone(), unchecked: BTreeMap::new() }
     }
 
-    /// Each harm of at least this kind, after its candidate's name.
-    pub fn harms(&self, candidates: &[MemberName], least: HarmKind) -> Vec<String> {
-        let harms =
-            candidates.iter().flat_map(|name| self.cluster.harms(name).into_iter().map(move |harm| (name, harm)));
-        harms.filter(|(_, harm)| harm.kind >= least).map(|(name, harm)| format!("{name} {}", harm.text)).collect()
+    /// Each text begins with its candidate's name.
+    fn harms(&self, candidates: &[MemberName]) -> impl Iterator<Item = Harm> {
+        candidates.iter().flat_map(|name| {
+            self.cluster.harms(name).into_iter().map(move |harm| Harm { text: format!("{name} {}", harm.text), ..harm })
+        })
+    }
+
+    /// The harms that can refuse a command, unless `--accept` names them. Each candidate's worst comes first.
+    pub fn unaccepted(&self, args: &Args, candidates: &[MemberName]) -> Vec<Harm> {
+        let accepted = accept::accepted(args);
+        self.harms(candidates).filter(|harm| !harm.is_accepted(&accepted)).collect()
+    }
+
+    /// Whether this member's PostgreSQL works, and its agent can be reached. If not, the result in its key is old, and no
+    /// reason to refuse the command that may end the outage.
+    pub fn is_serving(&self, name: &MemberName) -> bool {
+        self.cluster.member(name).is_some_and(|member| member.is_running() && member.stalled.is_none())
+            && !matches!(self.unchecked.get(name), Some(Unchecked::NoResult { is_reachable: false }))
+    }
+
+    /// Refuses a switchover to any of these candidates for a harm that the operator has not accepted.
+    pub fn require_accepted(&self, ctx: &Context, args: &Args, candidates: &[MemberName]) -> Result<(), Failure> {
+        let is_planned = !ctx.is_patronictl() && self.cluster.leader_name().is_some_and(|name| self.is_serving(name));
+        let harms = self.unaccepted(args, candidates);
+        if harms.is_empty() || !(is_planned || args.flag(IF_HARMLESS)) {
+            return Ok(());
+        }
+        let hint = accept::hint(ctx, harms.iter().filter_map(|harm| harm.name))
+            .unwrap_or_else(|| "correct that, name another candidate, or accept it without --if-harmless".to_owned());
+        Err(Failure::Command(format!("Cannot switch over: {}", describe(&harms))).with_hints([hint]))
     }
 
     /// Returns the candidates of which it has warned.
@@ -56,7 +93,7 @@ impl Check {
         if let Some((name, reason)) = self.cluster.leader_name().and_then(|name| self.unchecked.get_key_value(name)) {
             ctx.console.print_error(&format!("Warning: unlogged tables and slots not checked on {name}: {reason}"));
         }
-        ctx.console.print_warnings(self.harms(candidates, HarmKind::Differs));
+        ctx.console.print_warnings(self.harms(candidates).map(|harm| harm.text));
         let with = |wanted: fn(HarmKind) -> bool| {
             let has = |name: &&MemberName| self.cluster.harms(name).iter().any(|harm| wanted(harm.kind));
             Vec::from_iter(candidates.iter().filter(has).map(MemberName::as_str))
@@ -76,14 +113,22 @@ impl Check {
     }
 }
 
+pub fn describe(harms: &[Harm]) -> String {
+    Vec::from_iter(harms.iter().map(|harm| harm.text.as_str())).join("; ")
+}
+
 /// Returns what the member has not checked. Patroni and releases up to 0.3.0 have no check, and publish no `data`.
-async fn refresh(ctx: &Context, name: &MemberName, member: &mut Member) -> Option<String> {
+async fn refresh(ctx: &Context, name: &MemberName, member: &mut Member) -> Option<Unchecked> {
     let has_check = member.equivalence.is_some() || member.data.is_some();
     if !has_check && member.agent.is_none() {
         return None;
     }
-    let Ok(comparison) = ctx.ask(name, member, routes::Equivalence::request()).await else {
-        return has_check.then(|| "its agent has sent no result".to_owned());
+    let comparison = match ctx.ask(name, member, routes::Equivalence::request()).await {
+        Ok(comparison) => comparison,
+        Err(error) => {
+            let is_reachable = !matches!(error, RouteError::NoResponse(CallError::Unreachable(_)));
+            return has_check.then_some(Unchecked::NoResult { is_reachable });
+        }
     };
     if let Some(published) = comparison.published {
         member.equivalence = Some(Arc::new(published));
@@ -91,5 +136,5 @@ async fn refresh(ctx: &Context, name: &MemberName, member: &mut Member) -> Optio
         let published = Arc::make_mut(member.equivalence.get_or_insert_default());
         published.differences = comparison.differences.into_iter().map(|difference| difference.text).collect();
     }
-    comparison.incomplete
+    comparison.incomplete.map(Unchecked::Incomplete)
 }

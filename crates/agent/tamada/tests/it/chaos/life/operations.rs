@@ -159,11 +159,17 @@ impl Run {
         self.status = Some(self.process.0.wait().expect("the process is a child of the test"));
     }
 
-    /// As in `patronictl`, some failures exit with 0. The reference lists their texts.
+    /// A command also exits with 0 if it had nothing to do, and then its promise does not apply.
     pub fn has_succeeded(&self) -> bool {
-        let (output, failures) =
-            (self.output(), ["Failed:", "failed, details:", "result unknown, details:", "Failing over to DCS"]);
-        self.status.is_some_and(|status| status.success()) && !failures.iter().any(|text| output.contains(text))
+        let nothing_to_do = match self.op {
+            Op::Switchover | Op::Failover => Some("is already the leader"),
+            Op::Pause => Some("is already paused"),
+            Op::ResumePitr | Op::AbortPitr => Some("No point-in-time recovery is in progress"),
+            Op::Rollback => Some("and no upgrade is in progress"),
+            _ => None,
+        };
+        self.status.is_some_and(|status| status.success())
+            && nothing_to_do.is_none_or(|text| !self.output().contains(text))
     }
 
     /// The output from the first error on, in one line.
@@ -233,7 +239,8 @@ impl Life {
                 promising(format!("{verb} --force --candidate {name}"), move |life, output| {
                     let named =
                         (0..seen.len()).find(|host| output.contains(&format!("over to \"{}\"", life.name(*host))));
-                    named.is_some_and(|host| {
+                    // After a request through the DCS, the command names no member.
+                    named.or(Some(subject)).is_some_and(|host| {
                         life.hosts.cluster.log_from(host, seen[host]).contains("selected new timeline")
                     })
                 })
