@@ -121,7 +121,7 @@ lose_the_extensions_library() {
   replica=$(other_than "$leader")
   quietly "$replica" 'mv /usr/lib/postgresql/*/lib/timescaledb-[0-9]*.so .'
   await "doctor names the library" on "$leader" "{ tamadactl doctor || true; } | grep '^warning.*$replica.*timescaledb-[0-9]'"
-  quietly "$leader" '{ tamadactl switchover --if-harmless --force || true; } 2>&1 | grep "Cannot switch over.*timescaledb"'
+  quietly "$leader" '{ tamadactl switchover --force || true; } 2>&1 | grep "Cannot switch over.*timescaledb"'
   refused 'A failover to this host would stop the applications' deploy
   quietly "$replica" 'mv timescaledb-*.so /usr/lib/postgresql/*/lib'
   healthy db1

@@ -172,7 +172,7 @@ no_commit_is_lost() {
 }
 
 switch_over() { # OPTIONS
-  await "the switchover succeeds" on db1 "tamadactl switchover $1 --force --strict"
+  await "the switchover succeeds" on db1 "tamadactl switchover $1 --force"
   settle db1 $((${#members[@]} - 1))
 }
 
@@ -193,7 +193,7 @@ follow_the_configuration_page() {
   done
   [ "$(sql db1 'show effective_io_concurrency') $(sql db2 'show work_mem')" = '200 32MB' ] || fail "A change is not in force."
 
-  quietly db1 'tamadactl edit-config --force -p work_mem=lots'
+  quietly db1 'tamadactl edit-config --force -p work_mem=lots --accept unsafe-settings'
   commands_under 'See what is not in force' $configuration_page | record_as_run 'See what is not in force'
   await "doctor reports the value on both members" reports_the_invalid_value
   quietly db1 'tamadactl apply cluster.yml'

@@ -66,5 +66,5 @@ update_timescaledb() {
   quietly db1 'rm /usr/lib/postgresql/17/lib/timescaledb-2.19.3.so'
   expect db1 "tamadactl pitr --beside --member db1 --target-time '$target'" "$(grep ^Warning: $timescaledb_page)"
   quietly db1 "$(timescaledb_block 'Update it' 1 | grep -A 1 dpkg-deb)
-    tamadactl pitr --beside --resume --strict; tamadactl pitr --discard"
+    tamadactl pitr --beside --resume; tamadactl pitr --discard"
 }

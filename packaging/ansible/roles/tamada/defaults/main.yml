@@ -10,6 +10,7 @@ tamada_s3_key: ''
 tamada_s3_key_secret: ''
 tamada_restart: true
 tamada_prune: false
+tamada_accept: []
 tamada_remove: []
 tamada_may_create: true
 tamada_renew: certificates

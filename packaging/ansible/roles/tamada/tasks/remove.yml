@@ -8,7 +8,7 @@
   ansible.builtin.include_tasks: ctl.yml
   vars:
     tamada_arguments: >-
-      {{ (['pooler', 'remove'] if tamada_leaving in tamada_seen_poolers else ['member', 'remove', '--force'])
+      {{ (['pooler', 'remove'] if tamada_leaving in tamada_seen_poolers else ['member', 'remove', '--force'] + tamada_accept_options)
          + [tamada_cluster, tamada_leaving] }}
   when: tamada_leaving in tamada_in_cluster
 

@@ -4,7 +4,8 @@
   ansible.builtin.import_tasks: healthy.yml
   vars: {tamada_attempts: 3}
 
-# The leader is upgraded last, so it may run a release without that option.
+# The leader is upgraded last, so it may run an older release. One whose help lacks the option either has no check,
+# or makes it by default.
 - name: Look for the option --if-harmless
   ansible.builtin.command:
     argv: [tamadactl, switchover, --help]
@@ -16,7 +17,9 @@
   ansible.builtin.command:
     argv: "{{ ['tamadactl', 'switchover', tamada_cluster, '--leader', tamada_host.name] + tamada_options }}"
   vars:
-    tamada_options: "{{ ['--force', '--strict'] + (['--if-harmless'] if '--if-harmless' in tamada_help.stdout else []) }}"
+    tamada_options: >-
+      {{ ['--force', '--strict'] + (['--if-harmless'] if '--if-harmless' in tamada_help.stdout else [])
+         + (tamada_accept_options if '--accept' in tamada_help.stdout else []) }}
   changed_when: true
   register: tamada_switchover
   when: tamada_host.name == tamada_leader

@@ -8,6 +8,7 @@ tamada_renewals: {trust: [--trust], certificates: [], retire: [--retire]}
 tamada_path: '{{ tamada_directory | expanduser }}'
 tamada_delay: 3
 tamada_retries: '{{ tamada_timeout | int // tamada_delay }}'
+tamada_accept_options: "{{ tamada_accept | map('regex_replace', '^', '--accept=') | list }}"
 tamada_doctor: "{{ ['tamadactl', 'doctor'] + tamada_doctor_ignore | map('regex_replace', '^', '--ignore=') | list }}"
 
 tamada_is_package_file: "{{ tamada_package is search('[.](deb|rpm)$') }}"
