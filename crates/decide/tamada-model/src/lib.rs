@@ -24,6 +24,7 @@ pub mod failsafe;
 pub mod fast_failover;
 pub mod formats;
 pub mod handover;
+pub mod hold;
 pub mod identity;
 pub mod job;
 pub mod libpq;
