@@ -285,6 +285,7 @@ impl Executor {
             Command::TerminateConflicts => {
                 self.run_command(async move { postgres.terminate_conflicts_until_streaming().await })
             }
+            Command::ForgetReplacement => self.run_command(async move { postgres.forget_replacement().await }),
             Command::ResumeReplay => self.change_recovery(async move { postgres.histories().resume_replay().await }),
             Command::MoveHistoryFilesAside => self.change_recovery(async move {
                 if let Err(error) = postgres.histories().put_histories_aside().await {

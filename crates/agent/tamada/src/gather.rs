@@ -158,6 +158,7 @@ pub async fn gather(
                 let found = postgres.wal().timeline_fingerprint(timeline).await;
                 gathered.fingerprint = Some(found.map_err(|error| error.with_causes()));
             }
+            Fact::StoppedPrimary => gathered.stopped_primary = Some(postgres.wal().stopped_primary().await),
             Fact::Failsafe(query) => {
                 let answers = client.send_failsafe(&query.claim, &query.members, query.timeout).await;
                 gathered.failsafe_acks = Some(Box::new(FailsafeAcks { query: *query, answers }));

@@ -477,6 +477,7 @@ impl Agent {
             divergence: own.divergence.into_iter().chain(asked.divergence).collect(),
             history_file: asked.history_file.or(own.history_file),
             fingerprint: asked.fingerprint.or(own.fingerprint),
+            stopped_primary: asked.stopped_primary.or(own.stopped_primary),
             failsafe_acks: asked.failsafe_acks.or(own.failsafe_acks),
             renewal: own.renewal,
         };

@@ -160,6 +160,7 @@ codes! {
     LockVanished "lock-vanished" why(Warning),
     LacksFlushedWal "lacks-flushed-wal" why(Warning),
     LacksArchivedCommits "lacks-archived-commits" why(Warning),
+    AwaitsRepository "awaits-repository" why(Warning),
     SyncKeyOutdated "sync-key-outdated" why(Warning),
     LeaderSilent "leader-silent" why(Warning),
     NoQuorum "no-quorum" why(Warning),

@@ -190,6 +190,8 @@ pub struct DataDirInfo {
     pub rewind_shows_no_write: bool,
     /// A point-in-time recovery has overwritten the data, and has not been completed on this member.
     pub unfinished_restore: bool,
+    /// How the data was replaced, if the member has not caught up with a leader since. This outlasts the agent.
+    pub replaced: Option<Replaced>,
     /// `None` if no custom bootstrap method is configured or unfinished.
     pub bootstrap_method: Option<BootstrapMethod>,
     /// The newest timeline with a history file in `pg_wal`, counting as PostgreSQL does: without gaps from the timeline
@@ -212,6 +214,23 @@ impl DataDirInfo {
         let fits = self.history.last().map_or(timeline == Timeline::FIRST, |parent| parent.timeline < timeline);
         fits.then(|| Lineage::new(self.history.iter().copied(), timeline))
     }
+}
+
+/// Where a standby's new data came from. It may lack commits that the member had confirmed before.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Replaced {
+    ByClone,
+    ByBackup,
+}
+
+/// A primary that was shut down cleanly, and has unlogged relations. A start as a standby would empty them.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct StoppedPrimary {
+    /// The end of the shutdown checkpoint, which is the position that it would report as a standby.
+    pub end: WalPoint,
+    /// As in [`DataDirInfo::history`].
+    pub history: Vec<WalPoint>,
+    pub fingerprint: Option<TimelineFingerprint>,
 }
 
 /// The configured `bootstrap.method`, and what it has to do with the existing data.

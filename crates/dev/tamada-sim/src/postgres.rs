@@ -72,6 +72,7 @@ pub struct PgConfig {
     pub has_consumer: bool,
     /// Periodic checkpoints remove WAL that is no longer needed.
     pub recycles_wal: bool,
+    pub has_unlogged_tables: bool,
     /// Some commands complete after the agent has stopped waiting, as under heavy load or with a slow disk.
     pub commands_may_be_late: bool,
     /// The checkpointer may take seconds to process a reload.
@@ -95,6 +96,7 @@ impl Default for PgConfig {
             nostream_hosts: Vec::new(),
             has_consumer: false,
             recycles_wal: false,
+            has_unlogged_tables: false,
             commands_may_be_late: false,
             checkpointer_may_be_busy: true,
             follows_promotion_at_once: false,
@@ -436,6 +438,11 @@ impl PgModel {
             Command::SetRole(role) => self.node_mut(host).supervisor.role = *role,
             Command::FireRoleChange(_) | Command::FireOnStart => self.node_mut(host).supervisor.fire_callback(),
             Command::ReconnectNow => self.reconnect_now(host),
+            Command::ForgetReplacement => {
+                if let Some(files) = self.node_mut(host).files_mut() {
+                    files.replaced = None;
+                }
+            }
             Command::ResumeReplay => self.resume_replay(host),
             Command::TerminateConflicts => unreachable!("no simulated query blocks replay"),
             Command::MoveHistoryFilesAside => self.move_history_files_aside(host),

@@ -30,6 +30,8 @@ pub struct Script {
     pub has_consumer: bool,
     /// A backup tool streams WAL through a permanent physical slot, and servers keep no more WAL than they must.
     pub has_backup: bool,
+    /// A leader that has stopped cleanly then resumes its timeline.
+    pub has_unlogged_tables: bool,
     /// The cluster starts as a standby cluster of a server at a remote site.
     pub has_remote_site: bool,
     /// Every member requires a kernel watchdog, and has one.
@@ -192,6 +194,7 @@ impl Script {
             maximum_lag_on_syncnode: -1,
             has_consumer: false,
             has_backup: false,
+            has_unlogged_tables: false,
             has_remote_site: false,
             has_watchdog: false,
             has_agent_ids: false,

@@ -28,6 +28,8 @@ pub const TWO_SITES: u64 = 1 << 49;
 pub const MEMBERSHIP: u64 = 1 << 50;
 /// The bit that puts hosts back to snapshots.
 pub const REVERTS: u64 = 1 << 51;
+/// The bit that gives the cluster unlogged tables.
+pub const UNLOGGED: u64 = 1 << 52;
 /// The tests use run numbers below this one. New kinds of cluster start here, so that those runs stay the same.
 const FIRST_FRESH: u64 = 1 << 16;
 
@@ -104,6 +106,7 @@ pub fn script(seed: u64) -> Script {
         has_remote_site: seed >> 44 & 1 == 1,
         has_watchdog: seed >> 46 & 1 == 1,
         has_backup: seed >> 47 & 1 == 1,
+        has_unlogged_tables: seed & UNLOGGED != 0,
         nofailover: (0..members).map(Host).filter(|host| host.0 > 0 && rng.ratio(1, 8)).collect(),
         writes_every: *rng.pick(&[Duration::from_millis(200), Duration::from_secs(1), Duration::from_secs(4)]),
         drift: *rng.pick(&[0, 100, 500]),
@@ -167,6 +170,7 @@ pub fn seed_for(number: u64) -> u64 {
         return number;
     }
     let fresh = if number >= FIRST_FRESH { [TWO_SITES, MEMBERSHIP, REVERTS, 0, 0][(number % 5) as usize] } else { 0 };
+    let fresh = if number >= FIRST_FRESH && number.is_multiple_of(3) { fresh | UNLOGGED } else { fresh };
     let number = number | fresh | (number >> 4 & 1) << 45;
     let seed = match number % 8 {
         0 => number | 1 << 40,

@@ -207,6 +207,7 @@ impl World {
                 mutation,
                 has_consumer: script.has_consumer,
                 recycles_wal: script.has_backup,
+                has_unlogged_tables: script.has_unlogged_tables,
                 commands_may_be_late: true,
                 follows_promotion_at_once: script.fast_failover,
                 remote_site,

@@ -4,6 +4,7 @@
 //! have received and acknowledged much more than that.
 
 mod control_file;
+mod stopped_primary;
 mod torn_record;
 pub mod waldump;
 

@@ -20,7 +20,7 @@ use std::time::{Duration, SystemTime};
 
 use rustix::fs::{AtFlags, Mode, OFlags};
 use rustix::process::{Pid, Signal, kill_process_group};
-use tamada_model::PostgresConfig;
+use tamada_model::{PostgresConfig, Replaced};
 use tamada_process::table;
 
 use crate::storage::Baseline;
@@ -48,6 +48,8 @@ pub(crate) enum Marker {
     UnfinishedRestore,
     /// The data has gone back in time, and the agent's roles in it have not been set yet.
     RestoredRoles,
+    /// The member has not caught up since its data was cloned or restored. The text says which.
+    Replaced,
     /// The member's `postgresql.base.conf` before the last restore.
     BaseConf,
     /// The `restore_command` that came with the data. It stays until the data is replaced.
@@ -79,6 +81,7 @@ impl Marker {
             Marker::SetAside => "set-aside-underway",
             Marker::UnfinishedRestore => "pitr-underway",
             Marker::RestoredRoles => "restored-roles",
+            Marker::Replaced => "not-caught-up",
             Marker::BaseConf => "base-conf",
             Marker::RestoreCommand => "restore-command",
             Marker::Tablespaces => "tablespaces",
@@ -89,6 +92,9 @@ impl Marker {
         }
     }
 }
+
+/// The text of [`Marker::Replaced`] after a clone. Any other text counts as a restore, which is trusted less.
+const CLONED: &str = "cloned\n";
 
 /// The marker inside the data directory. It is not a hidden file, so that `rm -rf dir/*` removes it.
 const INNER: &str = "copy.underway";
@@ -116,6 +122,7 @@ impl Markers {
             marker,
             Marker::Tablespaces
                 | Marker::Events
+                | Marker::Replaced
                 | Marker::BaseConf
                 | Marker::ChecksumFailures
                 | Marker::LeaderSeen
@@ -191,6 +198,12 @@ impl Markers {
         }
     }
 
+    pub fn replaced(&self) -> Option<Replaced> {
+        self.find(Marker::Replaced)?;
+        let is_clone = self.read(Marker::Replaced).as_deref() == Some(CLONED);
+        Some(if is_clone { Replaced::ByClone } else { Replaced::ByBackup })
+    }
+
     /// Whether `data_dir` holds the remains of an unfinished copy.
     pub fn is_unfinished_copy(&self, data_dir: &Path) -> bool {
         self.find(Marker::Copy).is_some()
@@ -229,6 +242,24 @@ impl crate::Postgres {
             Ok(())
         })
         .await
+    }
+
+    /// Precedes the replacement, so that no interruption leaves the new data without the record.
+    pub(crate) async fn mark_replaced(&self, replaced: Replaced) -> Result<(), PgError> {
+        let text = match replaced {
+            Replaced::ByClone => CLONED,
+            Replaced::ByBackup => "restored\n",
+        };
+        self.with_markers(move |config, markers| {
+            let written = markers.write_text(Marker::Replaced, text);
+            written.map_err(PgError::file("writing a marker file next to", &config.data_dir))
+        })
+        .await
+    }
+
+    /// A later HA cycle tries again if the record stays.
+    pub async fn forget_replacement(&self) {
+        let _ = self.erase_markers(&[Marker::Replaced]).await;
     }
 
     pub fn read_events_file(&self) -> Option<String> {

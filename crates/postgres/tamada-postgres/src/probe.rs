@@ -206,6 +206,7 @@ impl Postgres {
             unfinished_rewind: contents.unfinished_rewind,
             rewind_shows_no_write: contents.unfinished_rewind && contents.rewind_shows_no_write,
             unfinished_restore: contents.unfinished_restore || was_interrupted,
+            replaced: contents.replaced,
             bootstrap_method,
             newest_timeline,
             is_newest_archived,

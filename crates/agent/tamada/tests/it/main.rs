@@ -27,6 +27,7 @@ mod backups;
 mod busy_host;
 mod chaos;
 mod citus;
+mod clean_stops;
 mod client_routing;
 mod cluster;
 mod command_line;

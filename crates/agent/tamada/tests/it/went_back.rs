@@ -21,7 +21,7 @@ fn rows(cluster: &TestCluster, member: usize) -> Option<String> {
 }
 
 /// Returns the name of the segment.
-fn archive_row(cluster: &TestCluster, member: usize, row: u32) -> String {
+pub fn archive_row(cluster: &TestCluster, member: usize, row: u32) -> String {
     wait("the member takes writes", || cluster.sql(member, &format!("insert into t values ({row})")).ok());
     pgbackrest::archive_wal(cluster, member)
 }
@@ -32,7 +32,7 @@ fn ctl(cluster: &TestCluster, member: usize, arguments: &[&str]) -> String {
     output
 }
 
-fn wait_for_text(cluster: &TestCluster, member: usize, command: &str, text: &str) -> String {
+pub fn wait_for_text(cluster: &TestCluster, member: usize, command: &str, text: &str) -> String {
     wait(text, || Some(cluster.ctl(member, &[command]).0).filter(|output| output.contains(text)))
 }
 
@@ -45,7 +45,7 @@ fn recover_as_told(cluster: &TestCluster, member: usize, text: &str) {
 }
 
 /// The first member is the leader, and has a backup. All have row 1, which is archived.
-fn backed_up(members: usize, dcs: DcsKind, prepare: impl FnOnce(&mut TestCluster)) -> TestCluster {
+pub fn backed_up(members: usize, dcs: DcsKind, prepare: impl FnOnce(&mut TestCluster)) -> TestCluster {
     let mut cluster = TestCluster::new(dcs, members);
     pgbackrest::configure(&mut cluster);
     prepare(&mut cluster);
@@ -87,7 +87,7 @@ fn lose_leader_far_ahead(cluster: &mut TestCluster) {
     cluster.kill_host(A);
 }
 
-fn disks(cluster: &TestCluster) -> [PathBuf; 2] {
+pub fn disks(cluster: &TestCluster) -> [PathBuf; 2] {
     [cluster.data_dir(A), cluster.store_file_of(A).parent().unwrap().to_owned()]
 }
 
@@ -140,6 +140,11 @@ fn the_abandoned_end_of_a_timeline_stays_reachable() {
 /// The host of `first` goes down. The other archives rows 2 and 3, and is lost with the witness. The store is recovered
 /// on the first.
 fn recovered_store(cluster: &mut TestCluster, first: usize) {
+    recover_store(cluster, first);
+    cluster.start(first);
+}
+
+fn recover_store(cluster: &mut TestCluster, first: usize) {
     cluster.wait_for_nodes(&[0, 1, 2], &[]);
     cluster.kill_host(first);
     let segments = [2, 3].map(|row| archive_row(cluster, 1 - first, row));
@@ -148,7 +153,6 @@ fn recovered_store(cluster: &mut TestCluster, first: usize) {
     cluster.kill_witness(0);
     let (output, code) = cluster.ctl_with(&cluster.config(first), &["store", "recover"], "test\nYes I am aware\n");
     assert_eq!(code, Some(0), "{output}");
-    cluster.start(first);
 }
 
 fn replays_after_store_recover(first: usize) {
@@ -168,6 +172,66 @@ fn the_first_promotion_after_store_recover_replays_a_timeline_that_the_store_has
 #[ignore = "make test-all"]
 fn a_standby_replays_what_it_has_missed_after_store_recover() {
     replays_after_store_recover(B);
+}
+
+/// Returns where the repository is meanwhile.
+fn recovered_without_repository(cluster: &mut TestCluster) -> PathBuf {
+    recover_store(cluster, B);
+    let unmounted = cluster.base.join("unmounted");
+    fs::rename(pgbackrest::repository(cluster), &unmounted).unwrap();
+    cluster.start(B);
+    wait_for_text(cluster, B, "why", "awaits-repository");
+    wait("b has asked again", || (cluster.log(B).matches("repository cannot be read").count() >= 2).then_some(()));
+    assert_eq!(cluster.sql(B, "select pg_is_in_recovery()").unwrap(), "t");
+    unmounted
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn the_first_promotion_after_store_recover_waits_until_the_repository_is_mounted() {
+    let mut cluster = backed_up(2, WITH_WITNESS, |_| ());
+    let unmounted = recovered_without_repository(&mut cluster);
+    fs::rename(unmounted, pgbackrest::repository(&cluster)).unwrap();
+    archive_row(&cluster, B, 4);
+    assert_eq!(rows(&cluster, B).unwrap(), "{1,2,3,4}");
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn a_manual_failover_after_store_recover_goes_on_without_the_repository() {
+    let mut cluster = backed_up(2, WITH_WITNESS, |_| ());
+    recovered_without_repository(&mut cluster);
+    ctl(&cluster, B, &["failover", "--candidate", "b", "--force"]);
+    wait("b takes writes", || cluster.sql(B, "insert into t values (4)").ok());
+    assert_eq!(rows(&cluster, B).unwrap(), "{1,4}");
+    wait_for_text(&cluster, B, "events", "archive-unread");
+}
+
+/// b has confirmed row 2, which is in no backup, and loses its disk while a is down.
+#[test]
+#[ignore = "make test-all"]
+fn a_restored_standby_does_not_lead_after_a_restart_of_its_agent() {
+    let mut cluster = backed_up(2, DcsKind::Etcd, |_| ());
+    cluster.configure(A, &json!({"synchronous_mode": true}));
+    wait("b is synchronous", || cluster.listed("/sync").next());
+    cluster.sql(A, "insert into t values (2)").unwrap();
+    cluster.freeze_agent(B);
+    [A, B].into_iter().for_each(|member| cluster.kill_host(member));
+    fs::remove_dir_all(cluster.data_dir(B)).unwrap();
+    let command = format!("{} restore", pgbackrest::command_line(&cluster, B));
+    let method = format!("{{command: {command}, keep_data: true, no_params: true, no_leader: true}}");
+    cluster.write_configuration(B, &format!("  create_replica_methods: [latest]\n  latest: {method}"));
+    for _ in 0..2 {
+        let size = cluster.log(B).len() as u64;
+        cluster.start(B);
+        wait("b stays out of the race", || cluster.log_from(B, size).contains("has not caught up since").then_some(()));
+        assert_eq!(cluster.leader(), None);
+        cluster.stop(B);
+    }
+    cluster.start_all();
+    assert_eq!(cluster.wait_for_cluster(1), A);
+    wait("b has the row again", || rows(&cluster, B).filter(|rows| rows == "{1,2}"));
+    wait("the record is removed", || (!cluster.base.join(".pg-b.not-caught-up").exists()).then_some(()));
 }
 
 #[test]

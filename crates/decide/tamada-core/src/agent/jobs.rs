@@ -76,6 +76,10 @@ impl Agent {
                 self.wait_a_second(now);
             }
             JobEnd::Done | JobEnd::StillStarting | JobEnd::Stopped(_) => self.retry.failed_jobs = 0,
+            // A member that waits for the repository asks it again.
+            JobEnd::ArchiveRead(answer) if answer.unread.is_some() && self.state.lease.is_none() => {
+                self.wait_a_second(now);
+            }
             JobEnd::PrePromoteRefused | JobEnd::HoldsKeptCommits | JobEnd::ArchiveRead(_) | JobEnd::Cancelled => {}
         }
         self.update_from_job_end(&running.job, &end, effects);

@@ -33,6 +33,7 @@ impl KnownFacts {
     pub fn insert(&mut self, facts: BTreeSet<Fact>, results: &Gathered) {
         let is_about_postgres = |fact: &Fact| match fact {
             Fact::RecoveryMatch(_) | Fact::Divergence(..) | Fact::HistoryFile(_) | Fact::TimelineFingerprint(_) => true,
+            Fact::StoppedPrimary => true,
             Fact::Peers(_) | Fact::Failsafe(_) => false,
         };
         if facts.iter().all(is_about_postgres) {

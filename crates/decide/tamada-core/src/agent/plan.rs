@@ -15,7 +15,7 @@ use crate::rules::upstream::leads_standby_cluster;
 use crate::rules::{slots, synchronous};
 use crate::types::action::{Command, DcsWrite};
 use crate::types::decision::{Decision, Exit, Housekeeping, Note, Reason, Verdict, needs_immediate_cycle};
-use crate::types::state::{DemotionMode, StateUpdate};
+use crate::types::state::{CaughtUp, DemotionMode, StateUpdate};
 use crate::types::status_message;
 use crate::types::view::{JobView, View};
 
@@ -73,6 +73,7 @@ pub fn plan(decision: &Decision, view: &View<'_>) -> Plan {
         Verdict::Stay
         | Verdict::Fence
         | Verdict::Renew
+        | Verdict::Publish(_)
         | Verdict::Acquire
         | Verdict::TakeOver(_)
         | Verdict::Promote(_)
@@ -91,7 +92,16 @@ pub fn plan(decision: &Decision, view: &View<'_>) -> Plan {
     }
     // A divergence check is pointless if the member may neither rewind nor be cloned again.
     plan.updates.retain(|update| *update != StateUpdate::SuspectDivergence || rewind_allowed(view));
+    if has_outdated_replacement(view) {
+        plan.housekeeping.push(Action::Command(Command::ForgetReplacement));
+    }
     plan
+}
+
+/// A job records the replacement before the agent's state shows it.
+fn has_outdated_replacement(view: &View<'_>) -> bool {
+    let is_recorded = view.present().is_some_and(|present| present.replaced.is_some());
+    is_recorded && view.state.postgres.caught_up == CaughtUp::Yes && view.observed.job == JobView::Idle
 }
 
 fn current_demotion(view: &View<'_>) -> Option<DemotionMode> {
@@ -110,6 +120,7 @@ fn then(decision: &Decision) -> Then {
     match &decision.verdict {
         Verdict::Renew => Then::DecideAgain,
         Verdict::Acquire
+        | Verdict::Publish(_)
         | Verdict::TakeOver(_)
         | Verdict::Release(_)
         | Verdict::FinishBootstrap(_)
@@ -173,6 +184,9 @@ fn actions(verdict: &Verdict, view: &View<'_>) -> Vec<Action> {
     match verdict {
         Verdict::Stay => Vec::new(),
         Verdict::Renew => vec![Action::Dcs(DcsWrite::Renew { status: status(view), failsafe: failsafe(view) })],
+        Verdict::Publish(status) => {
+            vec![Action::Dcs(DcsWrite::Renew { status: Some((**status).clone()), failsafe: failsafe(view) })]
+        }
         Verdict::Acquire => acquire(view, DcsWrite::Acquire),
         Verdict::TakeOver(takeover) => acquire(view, DcsWrite::TakeOver(takeover.clone())),
         Verdict::Promote(lease) => {

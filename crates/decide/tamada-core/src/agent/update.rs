@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tamada_model::{
     CloneSource, Cluster, CopiedSlots, Job, JobEnd, Live, Member, Mono, Now, Operation, PendingNames, PitrJob,
-    PostgresFacts, Probe, Role, WriteOutcome,
+    PostgresFacts, Probe, Replaced, Role, WriteOutcome,
 };
 
 use crate::rules::{archive, bootstrap, slots, stall, switchback, synchronous};
@@ -88,6 +88,13 @@ impl Agent {
             true => self.state.leader.release_indeterminate = false,
             // The next time PostgreSQL is a primary, that is a new promotion, possibly a manual one.
             false => (self.state.leader.history_verified, self.state.leader.request_seen) = (None, None),
+        }
+        if self.state.postgres.caught_up == CaughtUp::Unknown {
+            self.state.postgres.caught_up = match postgres.data.present().and_then(|present| present.replaced) {
+                None => CaughtUp::Unknown,
+                Some(Replaced::ByClone) => CaughtUp::NotSinceCloned,
+                Some(Replaced::ByBackup) => CaughtUp::NotSinceRestored,
+            };
         }
         self.track_process(postgres, now);
         self.track_first_commits(postgres, now.mono);

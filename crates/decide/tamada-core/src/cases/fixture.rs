@@ -39,6 +39,7 @@ pub struct Fixture {
     pub recovery: Option<RecoveryMatch>,
     /// The local timeline's fingerprint. The outer `None` means that the case does not define it.
     pub origin: Option<Result<Option<TimelineFingerprint>, String>>,
+    pub stopped_primary: Option<tamada_model::StoppedPrimary>,
     pub divergence: BTreeMap<CompareWith, Divergence>,
     pub history_file: Option<Option<HistoryFile>>,
     pub renewal: Option<WriteOutcome>,
@@ -92,6 +93,7 @@ impl Default for Fixture {
             disconnected: Vec::new(),
             recovery: None,
             origin: None,
+            stopped_primary: None,
             divergence: BTreeMap::new(),
             history_file: None,
             renewal: None,
@@ -139,6 +141,12 @@ impl Fixture {
             ("request", "") => self.set_request(&mut tokens),
             ("fingerprint", "") => self.origin = Some(Ok(parse::fingerprint_or_none(&mut tokens))),
             ("fingerprint", "error") => self.origin = Some(Err(tokens.rest().to_owned())),
+            // The WAL of a stopped primary with unlogged tables: `unlogged tables: 4 0/5078`.
+            ("unlogged", "tables") => {
+                let end = (tokens.timeline(), tokens.lsn()).into();
+                let fingerprint = self.origin.clone().and_then(Result::ok).flatten();
+                self.stopped_primary = Some(tamada_model::StoppedPrimary { end, history: Vec::new(), fingerprint });
+            }
             ("published", "fingerprint") => {
                 let origin = parse::fingerprint(&mut tokens);
                 self.cluster.status.timeline = Some(origin.timeline);
@@ -472,6 +480,10 @@ impl Fixture {
             Fact::TimelineFingerprint(_) => {
                 asked.fingerprint = self.origin.clone();
                 asked.fingerprint.is_some()
+            }
+            Fact::StoppedPrimary => {
+                asked.stopped_primary = Some(self.stopped_primary.clone());
+                true
             }
             Fact::Failsafe(question) => {
                 let answers = question.members.keys().map(|name| (name.clone(), self.failsafe_reply(name))).collect();

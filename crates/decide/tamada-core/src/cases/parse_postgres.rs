@@ -46,6 +46,7 @@ struct LocalPostgres {
     recovery_configured: bool,
     unfinished_rewind: bool,
     rewind_shows_no_write: bool,
+    replaced: Option<tamada_model::Replaced>,
     control_error: Option<String>,
     unfinished_restore: bool,
     bootstrap_method: Option<MethodStatus>,
@@ -112,6 +113,7 @@ pub fn local_postgres(tokens: &mut Tokens<'_>, me: &mut Me) -> PostgresFacts {
         recovery_configured: false,
         unfinished_rewind: false,
         rewind_shows_no_write: false,
+        replaced: None,
         control_error: None,
         unfinished_restore: false,
         bootstrap_method: None,
@@ -328,6 +330,10 @@ impl LocalPostgres {
             self.system_id = None;
         } else if tokens.eat("broken pg_controldata") {
             self.control_error = Some("/bin/pg_controldata printed no system identifier".into());
+        } else if tokens.eat("marked as restored") {
+            self.replaced = Some(tamada_model::Replaced::ByBackup);
+        } else if tokens.eat("marked as cloned") {
+            self.replaced = Some(tamada_model::Replaced::ByClone);
         } else if tokens.eat("backup_label") {
             self.backup_label = true;
         } else if tokens.eat("backup starts at") {
@@ -506,6 +512,7 @@ impl LocalPostgres {
             unfinished_rewind: self.unfinished_rewind,
             rewind_shows_no_write: self.rewind_shows_no_write,
             unfinished_restore: self.unfinished_restore,
+            replaced: self.replaced,
             bootstrap_method: self.bootstrap_method.map(|status| BootstrapMethod { name: "restore".into(), status }),
             newest_timeline,
             fingerprint: self.origin,

@@ -44,6 +44,7 @@ fn verdict(verdict: &Verdict) -> String {
     match verdict {
         Verdict::Promote(_) => "Promote".into(),
         Verdict::TakeOver(_) => "TakeOver".into(),
+        Verdict::Publish(_) => "Publish".into(),
         Verdict::Run(_) => "Run".into(),
         Verdict::Repoint { .. } => "Repoint".into(),
         Verdict::ResetKeys(_) => "ResetKeys".into(),
@@ -86,6 +87,7 @@ pub fn fact(fact: &Fact) -> String {
         Fact::RecoveryMatch(to) => format!("whether the recovery configuration follows {}", upstream(to)),
         Fact::Divergence(_, from) => format!("whether the local data has diverged from {}", upstream(from)),
         Fact::TimelineFingerprint(timeline) => format!("what timeline {timeline} has as fingerprint"),
+        Fact::StoppedPrimary => "whether the stopped primary has unlogged tables".into(),
         Fact::Failsafe(question) => {
             format!(
                 "whether [{}] acknowledge the failsafe request (for {:?})",
@@ -220,6 +222,7 @@ pub fn command(command: &Command) -> String {
         Command::FireRoleChange(role) => format!("callback on_role_change {}", role.text()),
         Command::FireOnStart => "callback on_start".into(),
         Command::ReconnectNow => "reconnect to the upstream now".into(),
+        Command::ForgetReplacement => "forget that the data was replaced".into(),
         Command::ResumeReplay => "resume WAL replay".into(),
         Command::TerminateConflicts => "terminate the sessions that block replay".into(),
         Command::MoveHistoryFilesAside => "move stale history files aside".into(),

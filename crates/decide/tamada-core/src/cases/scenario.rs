@@ -524,6 +524,7 @@ impl Scenario {
             Command::SyncSlots(_) => self.slots = text.clone(),
             Command::Repoint { .. }
             | Command::ResumeReplay
+            | Command::ForgetReplacement
             | Command::TerminateConflicts
             | Command::ReconnectNow
             | Command::MoveHistoryFilesAside
@@ -660,6 +661,9 @@ fn job_end(tokens: &mut Tokens<'_>) -> JobEnd {
         JobEnd::Stopped(None)
     } else if tokens.eat("pre_promote refused") {
         JobEnd::PrePromoteRefused
+    } else if tokens.eat("archive unread because") {
+        let unread = Some(tokens.rest().to_owned());
+        JobEnd::ArchiveRead(Box::new(tamada_model::ArchiveAnswer { unread, ..Default::default() }))
     } else if tokens.eat("archive read") {
         let replayed_to = tokens.eat("replayed to").then(|| tokens.lsn());
         let lacks = tokens.eat("lacks commits after").then(|| tamada_model::ArchivedCommits {

@@ -21,12 +21,18 @@ pub fn before_promotion(view: &View<'_>, cluster: &Cluster) -> Option<Job> {
     (may_ask && (replays || state.outage.is_long(view.now.mono))).then_some(Job::ReadArchive { replays })
 }
 
-/// After `store recover`, only the operator may give up archived commits that the repository would deliver.
+/// After `store recover`, only the operator may give up archived commits that the repository would deliver, or
+/// may have while it cannot be read.
 pub fn objection(view: &View<'_>, cluster: &Cluster) -> Option<Ineligible> {
     let state = &view.state.archive;
-    let lacks =
-        state.answer.as_ref().filter(|it| it.unread.is_none())?.lacks.as_ref().filter(|it| it.obstacle.is_some())?;
-    (cluster.status.recovered && !state.is_manual_failover).then(|| Ineligible::LacksArchivedCommits(lacks.clone()))
+    if !cluster.status.recovered || state.is_manual_failover {
+        return None;
+    }
+    let answer = state.answer.as_ref()?;
+    match &answer.unread {
+        Some(error) => Some(Ineligible::RepositoryUnread { error: error.clone() }),
+        None => answer.lacks.clone().filter(|it| it.obstacle.is_some()).map(Ineligible::LacksArchivedCommits),
+    }
 }
 
 /// For a member that is taking the lock. A request from before the lock was free is an ordinary failover, and its

@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use tamada_model::{Cluster, FailoverKind, Job, Role, StopMode, Wait, WriteOutcome};
 
+use crate::rules::race::{Candidacy, candidacy};
 use crate::rules::switchover::{SuccessorQuery, Successors, find_successors, request_for_now};
-use crate::types::decision::{Decision, Housekeeping, Note, Reason, Step, Verdict};
+use crate::types::decision::{Decision, Housekeeping, Ineligible, Note, Reason, Step, Verdict};
 use crate::types::lease::LeaseState;
 use crate::types::state::DemotionMode;
 use crate::types::view::{ActiveJob, View};
@@ -113,11 +114,12 @@ fn without_lock(view: &View<'_>, cluster: &Cluster, work: ActiveJob<'_>) -> Step
     let demotion = Verdict::CancelAndDemote(DemotionMode::ImmediateNoLock);
     match work.job {
         Job::Promote { .. } => Decision::new(demotion, Reason::LostLeaderBeforePromote).into(),
-        Job::ReadArchive { .. } => Decision::new(Verdict::Cancel, Reason::LostLeaderBeforePromote).into(),
+        Job::ReadArchive { .. } => awaiting_repository(view, cluster)
+            .unwrap_or_else(|| Decision::new(Verdict::Cancel, Reason::LostLeaderBeforePromote).into()),
         Job::Pitr(_) if work.job.makes_primary() => Decision::new(demotion, Reason::LostLockDuring { action }).into(),
         Job::Pitr(_) | Job::Upgrade(_) => during_operation(view, cluster, work)
             .unwrap_or_else(|| Decision::stay(Reason::ActionInProgress { action }).into()),
-        Job::StartPrimary { .. } | Job::Restart { .. } if view.role().is_primary() => {
+        Job::StartPrimary { .. } | Job::Restart { .. } if work.makes_primary(view) => {
             let note = Note::info(format!("Demoting primary during {action}"));
             Decision::new(demotion, Reason::LostLockDuring { action }).note(note).into()
         }
@@ -142,6 +144,20 @@ fn without_lock(view: &View<'_>, cluster: &Cluster, work: ActiveJob<'_>) -> Step
                 decision.into()
             }
         }
+    }
+}
+
+/// The repository is read without the lock for as long as nothing else keeps this member from taking it.
+fn awaiting_repository(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
+    if !cluster.is_unlocked() || crate::rules::archive::objection(view, cluster).is_none() {
+        return None;
+    }
+    match candidacy(view, cluster) {
+        Candidacy::Ask(fact) => Some(Step::gather(fact)),
+        Candidacy::Ineligible(reason @ Ineligible::RepositoryUnread { .. }, _) => {
+            Some(Decision::stay(Reason::NotHealthiest { was_primary: false, reason }).into())
+        }
+        Candidacy::Ineligible(..) | Candidacy::Eligible(_) => None,
     }
 }
 

@@ -29,7 +29,7 @@ pub fn decide(view: &View<'_>, reason: &str, busy: Option<ActiveJob<'_>>) -> Ste
         return during_bootstrap(view, reason, unreachable);
     }
     if !view.is_running() {
-        return while_down(view, unreachable);
+        return while_down(view, reason, unreachable);
     }
     if !view.is_primary() && !view.is_promoting() {
         return Decision::stay(unreachable).with_tasks(slots_from_failsafe_request(view)).into();
@@ -145,13 +145,16 @@ fn during_job(view: &View<'_>, reason: &str, work: ActiveJob<'_>) -> Step {
 
 /// After a demotion, restarts PostgreSQL as a standby without waiting for the DCS, so that clients can read. A demotion
 /// that still has to release a valid lock waits for the DCS instead.
-fn while_down(view: &View<'_>, unreachable: Reason) -> Step {
+fn while_down(view: &View<'_>, reason: &str, unreachable: Reason) -> Step {
     let can_start = view.state.start.restart_as != RestartAs::Unspecified
         && !upgrade::forbids_start(view)
         && view.present().is_some_and(|present| present.system_id.is_some() && !present.unfinished_restore);
     let to_release = view.state.demotion.as_ref().is_some_and(|demotion| demotion.mode.releases_key());
     if !can_start || (to_release && view.state.valid_lease(view.now.mono).is_some()) {
         return Decision::stay(unreachable).into();
+    }
+    if let Some(step) = super::resume::without_dcs(view, reason) {
+        return step;
     }
     let job = Job::StartStandby { upstream: Upstream::None, role: Role::Replica, timeout: None };
     Decision::run(job, Reason::DcsUnreachableRestartingReadOnly).update(StateUpdate::Demoted).into()

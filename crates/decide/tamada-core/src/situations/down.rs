@@ -1,5 +1,5 @@
 //! PostgreSQL is not running. The lock holder restarts it as the primary; any other member checks for divergence and
-//! starts it as a standby.
+//! starts it as a standby, unless it [resumes](super::resume) as the leader.
 
 use std::sync::Arc;
 
@@ -39,7 +39,10 @@ pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>, present: &DataDirInfo) ->
     if let Some(step) = super::leaderless::claim_initialize(view, cluster) {
         return step;
     }
-    if view.has_lock() { renew_then_start(view, cluster, present) } else { as_standby(view, cluster, present) }
+    if view.has_lock() {
+        return renew_then_start(view, cluster, present);
+    }
+    super::resume::race(view, cluster).unwrap_or_else(|| as_standby(view, cluster, present))
 }
 
 /// The lock names this member. Renews it before starting anything.
@@ -120,6 +123,13 @@ fn with_lock(view: &View<'_>, cluster: &Cluster, present: &DataDirInfo) -> Step 
         let job = Job::StartPrimary { timeout, sync_names: synchronous::names_for_start(view, cluster) };
         return start_primary(view, present, job, Reason::Upgrade(UpgradeStatus::StartingPrimary));
     }
+    let restarts = !timeout.is_zero() && may_restart_as_primary(view, present);
+    if !restarts
+        && !view.state.postgres.crashed
+        && let Some(step) = super::resume::with_lock(view, cluster, present)
+    {
+        return step;
+    }
     // A stop by the agent is not a crash: an abandoned switchover, or a standby leader that was stopped for a demotion
     // of the cluster or for a rewind.
     let was_stopped = view.state.start.restart_as == RestartAs::Standby || view.state.divergence.rewind == Rewind::Done;
@@ -139,7 +149,7 @@ fn with_lock(view: &View<'_>, cluster: &Cluster, present: &DataDirInfo) -> Step 
     if !is_primary_cluster {
         return release_unless_starting(view, cluster, as_standby(view, cluster, present));
     }
-    if !timeout.is_zero() && may_restart_as_primary(view, present) {
+    if restarts {
         let job = Job::StartPrimary { timeout, sync_names: None };
         return start_primary(view, present, job, Reason::StartingPrimaryAfterFailure);
     }
@@ -176,7 +186,7 @@ fn release_unless_starting(view: &View<'_>, cluster: &Cluster, mut step: Step) -
     step
 }
 
-fn start_primary(view: &View<'_>, present: &DataDirInfo, job: Job, reason: Reason) -> Step {
+pub fn start_primary(view: &View<'_>, present: &DataDirInfo, job: Job, reason: Reason) -> Step {
     if let Some(watcher) = pending_device(view) {
         return Decision::stay(Reason::WaitingFor(watcher)).into();
     }

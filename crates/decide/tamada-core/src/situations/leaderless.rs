@@ -7,7 +7,8 @@
 use std::sync::Arc;
 
 use tamada_model::{
-    Cluster, CrossSite, FailoverKind, Live, Lsn, MemberName, PeerResponse, PeerStatus, PotentialLoss, Role, Upstream,
+    Cluster, CrossSite, FailoverKind, Job, Live, Lsn, MemberName, PeerResponse, PeerStatus, PotentialLoss, Role,
+    Upstream,
 };
 
 use crate::rules::divergence::rewind::{timeline_differs, with_findings};
@@ -142,6 +143,7 @@ fn primary_failed_to_acquire(view: &View<'_>) -> Option<Step> {
 fn when_ineligible(view: &View<'_>, cluster: &Cluster, cause: Ineligible, notes: Vec<Note>) -> Step {
     let was_primary = view.is_primary() || (view.is_promoting() && !view.settings.pause);
     let outlook = race_outlook(&cause);
+    let awaits_repository = matches!(cause, Ineligible::RepositoryUnread { .. });
     if view.settings.pause && outlook != RaceOutlook::NamedButLagging {
         return paused(view, was_primary, cause, notes);
     }
@@ -154,7 +156,14 @@ fn when_ineligible(view: &View<'_>, cluster: &Cluster, cause: Ineligible, notes:
         return Decision::new(verdict, reason).update(StateUpdate::RaceOpened).notes(notes).into();
     }
     let is_adopted = !view.postgres().callback_called && view.live().is_some();
-    let verdict = if is_adopted { adopted(view, cluster) } else { Verdict::Stay };
+    let verdict = if is_adopted {
+        adopted(view, cluster)
+    } else if awaits_repository {
+        // The lock stays free meanwhile, so that an operator can request a manual failover.
+        Verdict::Run(Job::ReadArchive { replays: false })
+    } else {
+        Verdict::Stay
+    };
     // If the winner may be behind this member, check for divergence before following it.
     let mut decision = Decision::new(verdict, reason).update(StateUpdate::RaceOpened).notes(notes);
     match outlook {
@@ -227,6 +236,7 @@ fn race_outlook(reason: &Ineligible) -> RaceOutlook {
         | Ineligible::SyncKeyOutdated { .. }
         | Ineligible::LacksFlushedWal { .. }
         | Ineligible::LacksArchivedCommits(_)
+        | Ineligible::RepositoryUnread { .. }
         | Ineligible::PeersMayReturn { .. }
         | Ineligible::NeedsReinitialize
         | Ineligible::OutrankedByTimeline { .. }

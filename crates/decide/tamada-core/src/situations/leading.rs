@@ -264,12 +264,8 @@ fn promote(view: &View<'_>, cluster: &Cluster, lease: HeldLease) -> Step {
     if failsafe::is_unelected(view, cluster) && !view.settings.pause {
         return Decision::new(Verdict::Release(None), Reason::LockWithoutElection).into();
     }
-    let objection = without_all_commits(view, cluster).or_else(|| after_lapsed_lease(view, cluster));
-    if let Some(step) = objection.or_else(|| with_inherited_lock(view, cluster)) {
+    if let Some(step) = before_writes(view, cluster) {
         return step;
-    }
-    if let Some(job) = archive::before_promotion(view, cluster) {
-        return Decision::run(job, Reason::ReadingArchive).into();
     }
     if let Some(reason) = archive::objection(view, cluster) {
         return step_aside(reason, Vec::new());
@@ -289,6 +285,14 @@ fn promote(view: &View<'_>, cluster: &Cluster, lease: HeldLease) -> Step {
         .notes(slots::unproven(view))
         .notes(slots::lost_by_promotion(view, cluster))
         .into()
+}
+
+/// What the lock holder has to ask the other members and the backup repository before its server becomes writable.
+pub fn before_writes(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
+    without_all_commits(view, cluster)
+        .or_else(|| after_lapsed_lease(view, cluster))
+        .or_else(|| with_inherited_lock(view, cluster))
+        .or_else(|| Some(Decision::run(archive::before_promotion(view, cluster)?, Reason::ReadingArchive).into()))
 }
 
 /// After a restore of the DCS the lock may be from the backup, or have been won by the backup's `/sync`.

@@ -12,6 +12,7 @@ mod leading;
 mod no_data;
 mod operation;
 mod pitr;
+mod resume;
 mod shutdown;
 mod stalled;
 mod standby_leader;

@@ -78,6 +78,8 @@ pub enum Command {
     FireRoleChange(Role),
     FireOnStart,
     ResumeReplay,
+    /// Remove the record that the data was replaced, because the member has caught up.
+    ForgetReplacement,
     /// Terminate the sessions that block replay.
     TerminateConflicts,
     /// End the standby's `wal_retrieve_retry_interval`.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tamada_model::{
     Document, FailoverKind, FailoverRequest, HistoryEntry, Job, KeyVersion, Lsn, MemberName, Operation, Preference,
-    Role, ShutdownPosition, SlotPlan, SyncNames, SyncState, SystemId, Takeover, Timeline, Upstream, WalBytes,
+    Role, ShutdownPosition, SlotPlan, Status, SyncNames, SyncState, SystemId, Takeover, Timeline, Upstream, WalBytes,
 };
 
 use crate::types::action::DcsWrite;
@@ -46,6 +46,8 @@ pub enum Fact {
     HistoryFile(Timeline),
     /// The fingerprint of a timeline in the local history.
     TimelineFingerprint(Timeline),
+    /// Whether the stopped primary has unlogged relations, and where its WAL ends.
+    StoppedPrimary,
     /// The other members' responses to `POST /failsafe`.
     Failsafe(Box<FailsafeQuery>),
 }
@@ -61,6 +63,7 @@ impl Fact {
             Fact::HistoryFile(_) => 5,
             Fact::TimelineFingerprint(_) => 6,
             Fact::Failsafe(_) => 7,
+            Fact::StoppedPrimary => 8,
         }
     }
 }
@@ -139,6 +142,8 @@ pub enum Verdict {
     Stay,
     /// Renew the lock, then decide again with the outcome.
     Renew,
+    /// Renew the lock with this `/status`, then start a new cycle, which shows whether the key was written.
+    Publish(Box<Status>),
     /// Take the free lock, then start a new cycle.
     Acquire,
     /// Take the lock from a leader that can acknowledge no more commits, then start a new cycle.
@@ -419,6 +424,9 @@ pub enum Reason {
         reason: String,
     },
     DcsUnreachableRestartingReadOnly,
+    DcsUnreachableStayingStopped {
+        reason: String,
+    },
     // The data directory is empty, or belongs to another cluster.
     InitializeWon,
     InitializeLost,
@@ -464,6 +472,7 @@ pub enum Reason {
     // PostgreSQL is not running.
     FailingOverAfterCrash,
     StartingPrimaryAfterFailure,
+    ResumingAsPrimary,
     StartingAsSecondary,
     StartingBeforeRewind,
     StartingReadOnlyWithLock,
@@ -699,6 +708,9 @@ pub enum Ineligible {
         absent: Vec<MemberName>,
     },
     LacksArchivedCommits(tamada_model::ArchivedCommits),
+    RepositoryUnread {
+        error: String,
+    },
     // Members that are still starting may have more WAL.
     PeersMayReturn {
         seconds_left: u64,

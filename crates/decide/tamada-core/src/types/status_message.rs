@@ -134,6 +134,7 @@ fn without_leader(reason: &Reason, me: &str) -> Option<String> {
         }
         Reason::DcsUnreachable { .. }
         | Reason::DcsUnreachableLeaseValid { .. }
+        | Reason::DcsUnreachableStayingStopped { .. }
         | Reason::DcsUnreachableRestartingReadOnly => "DCS is not accessible".into(),
         Reason::LeadingByFailsafeQuorum { .. } => {
             "continue to run as a leader because failsafe mode is enabled and enough members agree".into()
@@ -196,6 +197,7 @@ fn in_transition(reason: &Reason) -> Option<String> {
     let text = match reason {
         Reason::FailingOverAfterCrash => "stopped PostgreSQL to fail over after a crash".into(),
         Reason::StartingPrimaryAfterFailure => "starting primary after failure".into(),
+        Reason::ResumingAsPrimary => "starting as the primary, to keep the unlogged tables".into(),
         Reason::StartingAsSecondary | Reason::StartingBeforeRewind => "starting as a secondary".into(),
         Reason::StartingReadOnlyWithLock => "starting as readonly because i had the session lock".into(),
         Reason::CrashRecovery => "doing crash recovery in a single user mode".into(),

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use tamada_model::{
     Cluster, DataDirInfo, Divergence, Document, HistoryFile, Job, Live, Lsn, Me, MemberName, Mono, Now, PeerResponse,
-    PostgresFacts, Probe, RecoveryMatch, ReportedWal, Role, Settings, ShutdownPosition, State, SystemId, Timeline,
-    TimelineFingerprint, Upstream, WriteOutcome,
+    PostgresFacts, Probe, RecoveryMatch, ReportedWal, Role, Settings, ShutdownPosition, State, StoppedPrimary,
+    SystemId, Timeline, TimelineFingerprint, Upstream, WriteOutcome,
 };
 
 use crate::types::failsafe::FailsafeAcks;
@@ -61,6 +61,8 @@ pub struct Gathered {
     pub history_file: Option<Option<HistoryFile>>,
     /// The inner `None`: the timeline's first record is not in the local WAL. An error: the disk did not answer.
     pub fingerprint: Option<Result<Option<TimelineFingerprint>, String>>,
+    /// The inner `None`: the data has no unlogged relation, or its WAL does not end with the shutdown checkpoint.
+    pub stopped_primary: Option<Option<StoppedPrimary>>,
     /// The other members' responses to `POST /failsafe`.
     pub failsafe_acks: Option<Box<FailsafeAcks>>,
     /// The result of this cycle's lock renewal.
@@ -140,8 +142,17 @@ impl<'a> View<'a> {
         self.present().and_then(|present| present.system_id)
     }
 
+    /// The stopped primary, if this cycle has asked for it. The methods about the local WAL then describe that one.
+    pub fn stopped_primary(&self) -> Option<&'a StoppedPrimary> {
+        self.observed.gathered.stopped_primary.as_ref()?.as_ref()
+    }
+
     /// The local WAL. Its position is zero if PostgreSQL cannot be queried.
     pub fn wal(&self) -> ReportedWal<'a> {
+        if let Some(&StoppedPrimary { end, ref history, fingerprint }) = self.stopped_primary() {
+            let (timeline, position) = (Some(end.timeline), end.lsn);
+            return ReportedWal { timeline, position, replayed: position, newest_timeline: None, history, fingerprint };
+        }
         ReportedWal {
             timeline: self.timeline(),
             position: self.wal_position().unwrap_or_default(),
@@ -154,16 +165,22 @@ impl<'a> View<'a> {
 
     /// The fingerprint of the local timeline.
     pub fn fingerprint(&self) -> Option<TimelineFingerprint> {
-        self.present().and_then(|present| present.fingerprint)
+        self.present().and_then(|present| present.fingerprint).or_else(|| self.stopped_primary()?.fingerprint)
+    }
+
+    /// Whether [`Self::wal`] describes the local WAL.
+    pub fn knows_wal(&self) -> bool {
+        self.live().is_some() || self.stopped_primary().is_some()
     }
 
     pub fn wal_position(&self) -> Option<Lsn> {
-        self.live().map(Live::wal_position).filter(|lsn| !lsn.is_zero())
+        let running = self.live().map(Live::wal_position).filter(|lsn| !lsn.is_zero());
+        running.or_else(|| Some(self.stopped_primary()?.end.lsn))
     }
 
     /// See [`Live::timeline`].
     pub fn timeline(&self) -> Option<Timeline> {
-        self.live()?.timeline()
+        self.live().and_then(Live::timeline).or_else(|| Some(self.stopped_primary()?.end.timeline))
     }
 
     /// Whether the running primary has led under this name before the member was renamed.

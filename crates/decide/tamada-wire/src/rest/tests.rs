@@ -122,6 +122,7 @@ fn data_with(origin: Option<TimelineFingerprint>, history: Vec<WalPoint>) -> Dat
         unfinished_rewind: false,
         rewind_shows_no_write: false,
         unfinished_restore: false,
+        replaced: None,
         bootstrap_method: None,
         newest_timeline: Timeline::new(6),
         history,

@@ -67,6 +67,7 @@ static REPORT: LazyLock<watch::Sender<Arc<Report>>> = LazyLock::new(|| {
         unfinished_rewind: false,
         rewind_shows_no_write: false,
         unfinished_restore: false,
+        replaced: None,
         bootstrap_method: None,
         newest_timeline: None,
         history: Vec::new(),

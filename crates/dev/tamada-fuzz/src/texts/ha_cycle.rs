@@ -57,6 +57,7 @@ fn postgres(report: &Report, now: Now) -> PostgresFacts {
         unfinished_rewind: false,
         rewind_shows_no_write: false,
         unfinished_restore: false,
+        replaced: None,
         bootstrap_method: None,
         newest_timeline: None,
         history: Vec::new(),
@@ -87,6 +88,7 @@ fn gather(facts: BTreeSet<Fact>, peer: &PeerResponse) -> Option<Gathered> {
             Fact::HistoryFile(_) => gathered.history_file = Some(None),
             Fact::TimelineFingerprint(_) => gathered.fingerprint = Some(Ok(None)),
             Fact::Divergence(with, _) => _ = gathered.divergence.insert(with, no_divergence()),
+            Fact::StoppedPrimary => gathered.stopped_primary = Some(None),
             Fact::Failsafe(_) => return None,
         }
     }

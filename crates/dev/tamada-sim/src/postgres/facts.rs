@@ -6,8 +6,8 @@ use tamada_model::{
     Awaited, CommonTimeline, Comparison, ConfiguredUpstream, Control as ControlFacts, ControlState, DataDir,
     DataDirInfo, Divergence, HistoryFile, Lineage, Live, LocalWal, Lsn, Now, Overdue, PendingNames, PendingRestart,
     PgMajor, PgVersion, PostgresFacts, Probe, Process, ReadError, RecoveryMatch, RecoveryStatus, StaleHistoryFile,
-    Standby, State, Stuck, SyncCommits, Synchronous, Timeline, TimelineFingerprint, Upstream, Wait, Waiting, WalPoint,
-    WalReceiver, WalSender,
+    Standby, State, StoppedPrimary, Stuck, SyncCommits, Synchronous, Timeline, TimelineFingerprint, Upstream, Wait,
+    Waiting, WalPoint, WalReceiver, WalSender,
 };
 
 use super::commit::SyncNames;
@@ -130,6 +130,7 @@ impl PgModel {
             unfinished_rewind: files.unfinished_rewind.is_some(),
             rewind_shows_no_write: false,
             unfinished_restore: false,
+            replaced: files.replaced,
             bootstrap_method: None,
             newest_timeline: Some(self.wal.timeline(files.newest)),
             history: reported_timeline(answers)
@@ -149,6 +150,17 @@ impl PgModel {
     fn history_branch(&self, files: &Files, timeline: Timeline) -> Option<BranchId> {
         let (branch, _) = self.wal.on_timeline(timeline, files.end).filter(|_| timeline != Timeline::FIRST)?;
         Some(branch)
+    }
+
+    pub fn stopped_primary(&self, host: Host) -> Option<StoppedPrimary> {
+        let files = self.node(host).files()?;
+        let (timeline, lsn) = (files.control.checkpoint_timeline, files.control.checkpoint_end?);
+        let history = self.history_branch(files, timeline).map(|branch| self.wal.history(branch)).unwrap_or_default();
+        (self.config.has_unlogged_tables && lsn == files.end.1).then(|| StoppedPrimary {
+            end: WalPoint { timeline, lsn },
+            history: history.into_iter().map(WalPoint::from).collect(),
+            fingerprint: self.fingerprint_in(files, timeline),
+        })
     }
 
     /// The fingerprint of a timeline in this host's history.

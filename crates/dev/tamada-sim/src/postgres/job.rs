@@ -178,6 +178,9 @@ enum Progress {
 
 impl PgModel {
     pub(super) fn begin_job(&mut self, host: Host, id: JobId, job: &Job) {
+        if let Job::StartPrimary { sync_names: Some(names), .. } = job {
+            self.node_mut(host).supervisor.sync_names = Some(crate::postgres::commit::SyncNames::of(names));
+        }
         let is_stop = matches!(job, Job::Stop(_));
         let work = RunningJob {
             id,

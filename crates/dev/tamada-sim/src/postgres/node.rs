@@ -62,6 +62,7 @@ pub(crate) struct Files {
     /// `primary_conninfo`
     pub upstream: Option<Host>,
     pub backup_label: bool,
+    pub replaced: Option<tamada_model::Replaced>,
     /// The source branch of an interrupted pg_rewind.
     pub unfinished_rewind: Option<BranchId>,
     pub slots: BTreeMap<String, Slot>,

@@ -47,6 +47,11 @@ impl World {
                     asked.fingerprint = Some(Ok(self.pg.fingerprint_of(host, *timeline)));
                     self.local_latency()
                 }
+                Fact::StoppedPrimary => {
+                    asked.stopped_primary = Some(self.pg.stopped_primary(host));
+                    // Without unlogged tables, the answer draws no random number, so that such runs stay the same.
+                    if self.script.has_unlogged_tables { self.local_latency() } else { Duration::ZERO }
+                }
                 Fact::HistoryFile(timeline) => {
                     asked.history_file = Some(self.pg.history_file(host, *timeline));
                     self.local_latency()

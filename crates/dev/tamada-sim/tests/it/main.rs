@@ -11,6 +11,7 @@ mod seeds;
 mod sites;
 mod stalled_standbys;
 mod stalls;
+mod unlogged;
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -4,7 +4,7 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-use tamada_model::PgMajor;
+use tamada_model::{PgMajor, Replaced};
 
 use crate::bootstrap_record;
 use crate::markers::{self, Marker};
@@ -28,6 +28,7 @@ pub(crate) struct Contents {
     pub unfinished_rewind: bool,
     pub rewind_shows_no_write: bool,
     pub unfinished_restore: bool,
+    pub replaced: Option<Replaced>,
     pub needs_post_bootstrap: bool,
     pub pid_file: Option<PidFile>,
 }
@@ -45,6 +46,7 @@ pub(crate) fn scan(data_dir: &Path, markers: &markers::Markers) -> Files {
             unfinished_rewind: markers.find(Marker::Rewind).is_some(),
             rewind_shows_no_write: markers.find(Marker::RewindBaseline).is_some(),
             unfinished_restore: markers.find(Marker::UnfinishedRestore).is_some(),
+            replaced: markers.replaced(),
             needs_post_bootstrap: bootstrap_record::needs_post_bootstrap(data_dir),
             pid_file: pid_file::read(data_dir),
         })),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tamada_model::{Lineage, LocalWal, Lsn, Upstream, Wait, WalPoint};
+use tamada_model::{Lineage, LocalWal, Lsn, Timeline, Upstream, Wait, WalPoint};
 use tamada_os::clock::{Deadline, Stopwatch};
 use tamada_wire::backups::ReplayPlan;
 
@@ -100,7 +100,10 @@ impl Postgres {
     }
 
     async fn replayed_history(&self) -> Result<Lineage, PgError> {
-        let timeline = self.0.wal.replayed_timeline().await?;
+        self.local_history(self.0.wal.replayed_timeline().await?).await
+    }
+
+    pub(super) async fn local_history(&self, timeline: Timeline) -> Result<Lineage, PgError> {
         let file = self.files(move |config| Ok(history::lineage(&config.data_dir, timeline))).await?;
         Ok(file.unwrap_or_else(|| Lineage::new([], timeline)))
     }

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use tamada_model::{CloneSource, Discarded, JobEnd, OldData, POSTGRES_PORT, Role, State, Upstream};
+use tamada_model::{CloneSource, Discarded, JobEnd, OldData, POSTGRES_PORT, Replaced, Role, State, Upstream};
 use tamada_pg_client::dsn;
 use tamada_pg_client::dsn::Dsn;
 
@@ -210,9 +210,15 @@ impl Postgres {
         self.enter_state(State::CreatingReplica, handle);
         self.forget_data();
         self.set_role(Role::Uninitialized);
-        if *source == CloneSource::WithoutLeader {
-            // This member may become the leader with the roles of a backup.
-            self.mark_restored_roles().await?;
+        match source {
+            CloneSource::WithoutLeader => {
+                // This member may become the leader with the roles of a backup.
+                self.mark_restored_roles().await?;
+                self.mark_replaced(Replaced::ByBackup).await?;
+            }
+            CloneSource::Member { .. } => self.mark_replaced(Replaced::ByClone).await?,
+            // No member of a standby cluster confirms commits.
+            CloneSource::Remote(_) => {}
         }
         let remaining = match repository {
             UseRepository::Yes => Box::pin(self.clone_from_repository(source, replaces, handle)).await,

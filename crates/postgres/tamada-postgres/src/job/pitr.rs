@@ -66,6 +66,7 @@ impl Postgres {
                 Ok(JobEnd::Done)
             }
             PitrJob::RestoreStandby { plan, upstream } => {
+                self.mark_replaced(tamada_model::Replaced::ByBackup).await?;
                 self.begin_restore().await?;
                 let end = self.restore_as_standby(plan, upstream, handle).await?;
                 if matches!(end, JobEnd::Done | JobEnd::StillStarting) {

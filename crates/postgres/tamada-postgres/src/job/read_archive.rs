@@ -50,7 +50,7 @@ impl Postgres {
             Err(error) => ArchiveAnswer { unread: Some(error.with_causes()), ..ArchiveAnswer::default() },
         };
         if let Some(why) = &answer.unread {
-            tracing::warn!("the promotion goes on without the backup repository: {why}");
+            tracing::warn!("the backup repository cannot be read: {why}");
         }
         if let Some(commits) = &answer.lacks {
             tracing::warn!("this member lacks {commits}");
@@ -59,6 +59,9 @@ impl Postgres {
     }
 
     async fn compare_with_archive(&self, replays: bool, handle: &JobHandle) -> Result<Attempt, PgError> {
+        if let Some(checkpoint) = self.0.wal.shutdown_checkpoint().filter(|_| self.postmaster().is_none()) {
+            return self.compare_stopped_primary(checkpoint).await.map(Attempt::Answered);
+        }
         let ArchivedWal { own, unrecorded } = self.archived_wal().await?;
         let (mut answer, end) = (ArchiveAnswer::default(), own.as_ref().map(|wal| wal.end));
         match self.gap(own, ALL_LOCAL_WAL).await? {
@@ -96,6 +99,17 @@ impl Postgres {
             answer.lacks = self.commits_in(gap, obstacle, true).await.or(answer.lacks);
         }
         Ok(Attempt::Answered(answer))
+    }
+
+    /// Any later WAL counts, with or without a commit: a primary that went on from here would reuse its positions. The
+    /// segment with the shutdown checkpoint is not archived until the primary has run again.
+    async fn compare_stopped_primary(&self, after: WalPoint) -> Result<ArchiveAnswer, PgError> {
+        let read = self.0.timelines.read_archived_wal(self.local_history(after.timeline).await?);
+        let ArchivedWal { own, unrecorded } = self.ask_repository(read).await?;
+        let ends = own.iter().chain(&unrecorded).map(|wal| WalPoint { timeline: wal.lineage.timeline(), lsn: wal.end });
+        let later = ends.max().filter(|end| *end > after);
+        let lacks = later.map(|end| ArchivedCommits { after, timeline: end.timeline, last: None, obstacle: None });
+        Ok(ArchiveAnswer { lacks, ..ArchiveAnswer::default() })
     }
 
     /// `None` only if the gap is known to have no commit.

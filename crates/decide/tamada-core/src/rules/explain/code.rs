@@ -53,6 +53,7 @@ pub(super) fn of(reason: &Reason, view: &View<'_>) -> Option<Code> {
         // The DCS is unreachable.
         R::DcsUnreachable { .. } | R::DcsUnreachableLeaseValid { .. } => Code::DcsUnreachable,
         R::DcsUnreachableLeaseEnding { .. } | R::DcsUnreachableRestartingReadOnly => Code::DcsUnreachable,
+        R::DcsUnreachableStayingStopped { .. } => Code::DcsUnreachable,
         R::LeadingByFailsafe { .. } | R::LeadingByFailsafeQuorum { .. } => Code::FailsafeLeading,
         // The data directory is empty, or belongs to another cluster.
         R::InitializeWon | R::RecoveryAfterBootstrap | R::RunningPostBootstrap => Code::Bootstrapping,
@@ -73,7 +74,7 @@ pub(super) fn of(reason: &Reason, view: &View<'_>) -> Option<Code> {
         R::ClaimingInitialize => Code::Adopting,
         // PostgreSQL is not running, or a job is.
         R::StartingPrimaryAfterFailure | R::StartingAsSecondary | R::StartingBeforeRewind => Code::Starting,
-        R::StartingReadOnlyWithLock | R::StillStarting { .. } => Code::Starting,
+        R::ResumingAsPrimary | R::StartingReadOnlyWithLock | R::StillStarting { .. } => Code::Starting,
         R::CrashRecovery => Code::CrashRecovery,
         R::StartFailed { .. } => Code::StartFailed,
         R::CrashRecoveryTooLong | R::StartTimedOutNoCandidate | R::StartTimedOut => Code::StartTimedOut,
@@ -136,6 +137,7 @@ pub(super) fn ineligible(reason: &Ineligible, view: &View<'_>) -> Code {
         I::NotSynchronous { .. } => Code::NotSynchronous,
         I::LacksFlushedWal { .. } => Code::LacksFlushedWal,
         I::LacksArchivedCommits(_) => Code::LacksArchivedCommits,
+        I::RepositoryUnread { .. } => Code::AwaitsRepository,
         I::SyncKeyOutdated { .. } => Code::SyncKeyOutdated,
         I::QuorumNotReached { .. } => Code::NoQuorum,
         I::PredatesRecovery { .. } => Code::PredatesPitr,

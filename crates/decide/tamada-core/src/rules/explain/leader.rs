@@ -78,6 +78,10 @@ pub(super) fn explain(reason: &Reason, view: &View<'_>) -> Option<Text> {
         Reason::LeadingByFailsafe { reason } | Reason::LeadingByFailsafeQuorum { reason } => {
             why(format!("the leader lock cannot be renewed: {reason}")).hint(check_dcs())
         }
+        Reason::DcsUnreachableStayingStopped { reason } => {
+            why(format!("{reason}; PostgreSQL stays stopped, because a start as a standby empties its unlogged tables"))
+                .hint(check_dcs())
+        }
         Reason::DcsUnreachableRestartingReadOnly => {
             why("restarting the demoted primary as a read-only standby").hint(check_dcs())
         }

@@ -13,6 +13,7 @@ use super::{Text, ask, behind, code, data, failover_to, former_leader, list, mem
 pub(super) const FIX_PRE_PROMOTE: &str = "fix postgresql.pre_promote; its output and exit code are in the agent's log";
 const NOT_CAUGHT_UP: &str =
     "this member has not caught up since it was cloned or restored, and may lack commits that it had confirmed";
+const AWAITS_REPOSITORY: &str = "waits for the backup repository, which may have commits that it lacks";
 const DISCARDS: &str = "promoting it would discard the former leader's timeline";
 
 pub(super) fn explain(reason: &Reason, view: &View<'_>) -> Option<Text> {
@@ -150,6 +151,7 @@ pub(super) fn cause(reason: &Ineligible, view: &View<'_>) -> String {
         }
         I::LacksFlushedWal { mine, published, absent } => lacks_flushed_wal(*mine, *published, absent),
         I::LacksArchivedCommits(commits) => format!("this member lacks {commits}"),
+        I::RepositoryUnread { error } => format!("this member {AWAITS_REPOSITORY}: {error}"),
         I::SyncKeyOutdated { missing } => sync_key_outdated(missing),
         I::PredatesRecovery { timeline } => {
             format!("this member's data is from before the point-in-time recovery that began timeline {timeline}")
@@ -240,6 +242,10 @@ fn hint(reason: &Ineligible, view: &View<'_>) -> Option<String> {
             replay(view)
         ),
         I::LacksArchivedCommits(commits) => recover_archived(commits, view),
+        I::RepositoryUnread { .. } => format!(
+            "mount or repair the repository, and this member takes over. If it is lost for good, a manual failover gives \
+             up the commits that only it has: {failover}"
+        ),
         I::SyncKeyOutdated { missing } => format!(
             "start {}, or let replay finish there. A manual failover loses the commits that no other member has: {failover}",
             list(missing)

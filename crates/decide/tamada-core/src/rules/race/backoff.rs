@@ -27,8 +27,11 @@ pub(super) fn rejoin_seconds_left(view: &View<'_>, cluster: &Cluster) -> Option<
     grace_seconds_left(view).filter(|_| missing && !has_seen_leader)
 }
 
-/// Seconds left to wait for other members to return.
+/// Seconds left to wait for other members to return. A stopped primary that races has the last published WAL.
 pub(super) fn grace_seconds_left(view: &View<'_>) -> Option<u64> {
+    if view.stopped_primary().is_some() {
+        return None;
+    }
     let opened = view.state.leaderless.since.unwrap_or(view.now.mono);
     let left = view.now.mono.until(opened + view.settings.loop_wait.min(REJOIN_GRACE));
     (!left.is_zero()).then(|| left.as_secs_f64().ceil() as u64)

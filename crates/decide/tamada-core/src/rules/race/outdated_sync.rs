@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use tamada_model::{Cluster, Live, MemberName, PeerResponse, Role, Settings};
+use tamada_model::{Cluster, MemberName, PeerResponse, Role, Settings};
 
 use crate::rules::synchronous;
 use crate::types::decision::{Fact, Ineligible};
@@ -26,7 +26,7 @@ pub fn applies(settings: &Settings, cluster: &Cluster) -> bool {
 
 /// Eligible only if every other member has answered as a standby that is not ahead.
 pub fn compare_with_all(view: &View<'_>, cluster: &Cluster) -> Candidacy {
-    let (Some(timeline), Some(position)) = (view.timeline(), view.live().map(Live::wal_position)) else {
+    let (Some(timeline), Some(position)) = (view.timeline(), view.wal_position()) else {
         return Candidacy::ineligible(Ineligible::PositionUnknown);
     };
     let listed = cluster.sync.iter().flat_map(|sync| sync.value.standbys.iter().chain(&sync.value.leader));

@@ -33,7 +33,7 @@ pub fn effective_position(view: &View<'_>, cluster: &Cluster, wal: ReportedWal<'
 
 /// This member's effective position; `None` if PostgreSQL cannot be queried.
 pub fn own_effective_position(view: &View<'_>, cluster: &Cluster) -> Option<Lsn> {
-    view.live().map(|_| effective_position(view, cluster, view.wal()))
+    view.knows_wal().then(|| effective_position(view, cluster, view.wal()))
 }
 
 /// A standby cluster follows its source's timelines, which the DCS keys do not describe.

@@ -27,7 +27,7 @@ pub(super) const BRIEF_QUERY: Duration = Duration::from_millis(100);
 /// Queries the other members and compares this member with them. `excluded` is not queried: the former leader in a
 /// switchover.
 pub fn health_check(view: &View<'_>, cluster: &Cluster, excluded: Option<&MemberName>) -> Candidacy {
-    let Some(race) = view.live().and_then(|_| Race::new(view, cluster, view.wal())) else {
+    let Some(race) = view.knows_wal().then(|| Race::new(view, cluster, view.wal())).flatten() else {
         return Candidacy::ineligible(Ineligible::PositionUnknown);
     };
     if let Some(candidacy) = check_timeline_behind(view, cluster).or_else(|| check_timeline_collision(view, cluster)) {
@@ -327,7 +327,9 @@ impl<'a> Race<'a> {
         } else {
             return None;
         };
-        let goes_first = former_leader(view, cluster) != Some(peer)
+        // A mere preference is not worth a stopped leader's unlogged tables.
+        let goes_first = view.stopped_primary().is_none()
+            && former_leader(view, cluster) != Some(peer)
             && status.promotion_obstacle(false).is_none()
             && self.reference.rank(self.reference.without_unelected(status.wal())?, mine) != Rank::Lower;
         goes_first.then_some(reason)
@@ -379,7 +381,8 @@ fn outranked_by_priority(
 ) -> Option<Ineligible> {
     let theirs = status.tags.failover_priority();
     let own = view.me.tags.failover_priority();
-    if own >= theirs || preference::of(view, cluster, &view.me.name) > preference::of(view, cluster, peer) {
+    let is_preferred = preference::of(view, cluster, &view.me.name) > preference::of(view, cluster, peer);
+    if own >= theirs || is_preferred || view.stopped_primary().is_some() {
         return None;
     }
     if former_leader(view, cluster) == Some(peer) {

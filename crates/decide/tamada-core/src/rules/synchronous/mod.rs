@@ -277,6 +277,17 @@ pub fn before_first_commits(view: &View<'_>) -> Option<SyncStep> {
     Some(SyncStep { write, notes: Vec::new() }.rate_limited(view))
 }
 
+/// Like [`before_promotion`], for the leader of `/sync` while it is stopped. A delayed write of a candidate must fail, and
+/// so must a fast failover that has begun.
+pub fn before_start(view: &View<'_>, cluster: &Cluster) -> Option<SyncStep> {
+    let key = active(view.settings, cluster)?;
+    let fast_failover = FastFailover { revoked: key.fast_failover.revoked.clone(), ..FastFailover::default() };
+    let sync = SyncState { fast_failover, ..key.clone() };
+    let is_due = view.state.sync.key_indeterminate || sync != *key;
+    let write = Write::Key { sync, expected_version: Some(cluster.sync_version()) };
+    is_due.then(|| SyncStep { write: Some(write), notes: Vec::new() })
+}
+
 /// The parameter with which the leader of `/sync` can start as a primary: it overlaps every election by the key.
 pub fn names_for_start(view: &View<'_>, cluster: &Cluster) -> Option<SyncNames> {
     let key = active(view.settings, cluster)?;

@@ -224,6 +224,10 @@ pub struct StartAttempt {
     pub crash_recovery_tried: bool,
     /// Set when the agent itself stopped PostgreSQL, which it then starts even in pause or without the DCS.
     pub restart_as: RestartAs,
+    /// A start was begun. If it has failed, the next one may too, so the member does not race while it is stopped.
+    pub was_tried: bool,
+    /// How often this agent has published the stopped primary's position, in order to resume its timeline.
+    pub resume_writes: u8,
 }
 
 /// What earlier probes of PostgreSQL showed.
@@ -527,6 +531,9 @@ pub enum StateUpdate {
     Demoted,
     DemotionAborted,
     Recovering,
+    /// The member takes the lock while PostgreSQL is stopped, so the next start is no restart under the same lock.
+    RacingStopped,
+    PublishingResume,
     RestartingStalled(Process),
     StartOutcomeHandled,
     CrashRecoveryTried,
@@ -560,7 +567,14 @@ impl AgentState {
     /// The job's name in the log. A start that follows the agent's own stop is not a restart after a failure.
     pub fn job_name(&self, job: &Job) -> String {
         let follows_demotion = self.start.restart_as == RestartAs::Standby && matches!(job, Job::StartStandby { .. });
-        if follows_demotion { "starting after demotion".into() } else { job.text() }
+        let resumes = self.start.resume_writes > 0 && matches!(job, Job::StartPrimary { .. });
+        if follows_demotion {
+            "starting after demotion".into()
+        } else if resumes {
+            "starting as the primary".into()
+        } else {
+            job.text()
+        }
     }
 
     pub fn record_failure(&mut self, job: &Job, error: &str) {
@@ -595,6 +609,22 @@ impl AgentState {
         self.race.won = false;
     }
 
+    fn begin_start(&mut self, now: Now) {
+        self.upgrade.restarts_after_abort = false;
+        self.start.outcome_pending = true;
+        self.start.was_tried = true;
+        self.start.since = Some(now.mono);
+        // The repository's answer for a stopped primary says nothing about what a standby can replay.
+        self.archive.answer = None;
+    }
+
+    fn forget_restart_in_place(&mut self) {
+        self.postgres.crashed = false;
+        if self.start.restart_as == RestartAs::Leader {
+            self.start.restart_as = RestartAs::Standby;
+        }
+    }
+
     pub fn apply(&mut self, update: &StateUpdate, now: Now) {
         match update {
             StateUpdate::SuspectDivergence => {
@@ -627,11 +657,9 @@ impl AgentState {
                 self.demotion = None;
                 self.start.restart_as = RestartAs::Leader;
             }
-            StateUpdate::Recovering => {
-                self.upgrade.restarts_after_abort = false;
-                self.start.outcome_pending = true;
-                self.start.since = Some(now.mono);
-            }
+            StateUpdate::Recovering => self.begin_start(now),
+            StateUpdate::RacingStopped => self.forget_restart_in_place(),
+            StateUpdate::PublishingResume => self.start.resume_writes += 1,
             StateUpdate::RestartingStalled(process) => {
                 self.stall_remedies.restart = Some((process.clone(), now.mono));
                 self.start.outcome_pending = false;

@@ -81,6 +81,7 @@ impl PgModel {
             standby_signal: false,
             upstream: None,
             backup_label: true,
+            replaced: Some(tamada_model::Replaced::ByClone),
             unfinished_rewind: None,
             slots: Default::default(),
             wal_from,

@@ -253,6 +253,7 @@ impl PgModel {
                 standby_signal: false,
                 upstream: None,
                 backup_label: true,
+                replaced: files.replaced,
                 wal_from_when_copied: source.wal_from,
                 wal_from_when_slot_made: source.wal_from,
                 slots: Default::default(),

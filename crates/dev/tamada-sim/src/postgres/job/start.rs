@@ -167,6 +167,7 @@ impl PgModel {
             standby_signal: false,
             upstream: None,
             backup_label: false,
+            replaced: None,
             unfinished_rewind: None,
             slots: BTreeMap::new(),
             newest: end.0,
