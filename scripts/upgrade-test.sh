@@ -9,7 +9,7 @@ cd "$(dirname "$0")/.."
 find_cargo
 tests_environment
 
-releases=(9805ad7 d6ff3f06 cb4b8410 ad1493f9 c4ab40be)
+releases=(9805ad7 d6ff3f06 cb4b8410 ad1493f9 c4ab40be b39077d7)
 
 upgrade_from() { # BINARY
   say "Upgrading from $1"
