@@ -182,7 +182,7 @@ impl<'a> DcsWait<'a> {
             Ok(None) => {}
             Ok(Some(data)) => {
                 let message = format!("{data} [{}]\nHint: {}", Code::SystemIdMismatch, data.hint());
-                return self.refuse_data(message).await.map(|()| None);
+                return self.refuse(message, "the data belongs to another Citus group").await.map(|()| None);
             }
             // A worker needs no access to the other workers' keys.
             Err(DcsError::Refused(why)) => {
@@ -192,6 +192,10 @@ impl<'a> DcsWait<'a> {
         }
         self.configuration.update_secrets(cluster);
         if let Some(config) = &cluster.config {
+            let cached = self.configuration.setup().dynamic;
+            if let Some(problem) = tamada_config::unusable_source(&config.value, &cached) {
+                return self.refuse(problem, "the dynamic configuration is unusable").await.map(|()| None);
+            }
             self.configuration.update_from_dcs(config);
         }
         dcs.store.set_times(self.checked().settings.dcs_timeouts());
@@ -218,8 +222,8 @@ impl<'a> DcsWait<'a> {
         Ok(None)
     }
 
-    /// An exit would stop this member's voter too, so an agent with one waits for other data or another group.
-    async fn refuse_data(&mut self, message: String) -> Result<(), FatalError> {
+    /// An exit would stop this member's voter too, so an agent with one waits for the operator's correction.
+    async fn refuse(&mut self, message: String, status: &str) -> Result<(), FatalError> {
         if self.checked().dcs.raft().is_none_or(|raft| raft.voter.is_none()) {
             return Err(FatalError::new(message));
         }
@@ -227,11 +231,11 @@ impl<'a> DcsWait<'a> {
             tracing::error!("{message}");
             // `systemctl start` would otherwise wait for good.
             systemd::notify_ready();
-            systemd::notify_status("the data belongs to another Citus group");
+            systemd::notify_status(status);
             self.logged = Some((message, clock::now().mono));
         }
         if self.may_stop_primary() {
-            self.stop_primary("demoting self because the data belongs to another Citus group").await;
+            self.stop_primary(&format!("demoting self because {status}")).await;
         }
         Ok(())
     }

@@ -101,7 +101,7 @@ fn is_checked(row: &Row) -> bool {
 }
 
 /// `standby_cluster: false` and `port: ''` remove a setting, as they do in Patroni.
-fn means_unset(kind: Kind, value: &Value) -> bool {
+pub(crate) fn means_unset(kind: Kind, value: &Value) -> bool {
     value == "" || (kind.is_collection() && !truthy(value))
 }
 

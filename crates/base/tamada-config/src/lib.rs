@@ -54,6 +54,7 @@ pub use check::{RouterConfig, RouterSettings, check_for_router, citus_group};
 pub use environment::Environment;
 pub use error::{LoadError, Location, ValidationError, format_errors};
 pub use generate::{Generated, RunningServer, generate};
+pub use keys::selecting::unusable_source;
 pub use keys::{in_local as ignored_keys, is_misplaced_setting, misspelt_dcs_keys};
 pub use layers::{Layers, Origin, Setting};
 pub use local::{LocalConfig, Source, load};

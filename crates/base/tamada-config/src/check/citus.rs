@@ -17,7 +17,7 @@ const LIBRARIES: &str = "shared_preload_libraries";
 /// The parameters that [`imply_parameters`] may set.
 pub const IMPLIED_PARAMETERS: [&str; 4] = [LIBRARIES, "max_prepared_transactions", "wal_level", "citus.local_hostname"];
 
-/// As in Patroni, the section counts only with both keys.
+/// `None` unless the section has both keys.
 pub fn citus(document: &Document) -> Option<CitusConfig> {
     Some(CitusConfig {
         group: integer(document, key!("citus.group"), None)?.try_into().ok()?,
@@ -31,14 +31,16 @@ pub fn citus_group(local: &LocalConfig) -> Option<i64> {
 }
 
 pub fn error(local: &LocalConfig, effective: &Document) -> Option<ValidationError> {
+    section(effective, key!("citus")).filter(|section| !section.is_empty())?;
+    // Without its group, a member would use other keys in the DCS than the rest of that group.
+    let keys = [key!("citus.group"), key!("citus.database")];
+    if let Some(missing) = keys.into_iter().find(|key| text(effective, key).is_none()) {
+        let problem = "is missing: the section needs a group and one database; citus.databases is not supported";
+        return Some(error_at(local, missing, problem.to_owned()));
+    }
     let group = integer(effective, key!("citus.group"), None)?;
     let is_valid = i32::try_from(group).is_ok_and(|group| group >= 0);
     (!is_valid).then(|| error_at(local, "citus.group", format!("must be from 0 to {}", i32::MAX)))
-}
-
-pub fn warning(effective: &Document) -> Option<String> {
-    let is_incomplete = section(effective, key!("citus")).is_some() && citus(effective).is_none();
-    is_incomplete.then(|| "citus is ignored: it needs both citus.group and citus.database".to_owned())
 }
 
 /// A failover that lost a prepared transaction would leave a distributed one half committed.
@@ -84,4 +86,8 @@ fn get(parameters: &Document, name: &str) -> Option<String> {
 fn set(parameters: &mut Document, name: &str, value: impl Into<Value>) {
     parameters.retain(|own, _| !own.eq_ignore_ascii_case(name));
     parameters.insert(name.to_owned(), value.into());
+}
+
+pub fn warning(effective: &Document) -> Option<String> {
+    section(effective, key!("citus")).filter(|it| it.is_empty()).map(|_| "citus is ignored: it is empty".to_owned())
 }

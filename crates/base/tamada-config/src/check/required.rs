@@ -64,6 +64,7 @@ pub fn missing_or_conflicting(local: &LocalConfig, effective: &Document) -> Vec<
             "HOME is not set, so set the path of the password file that the agent writes",
         );
     }
+    errors.extend(crate::keys::selecting::errors(local));
     errors.extend(incomplete_credentials(local, effective));
     errors.extend(name_is_reserved(local, effective));
     errors.extend(name_is_no_key(local, effective));

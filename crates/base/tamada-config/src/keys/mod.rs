@@ -1,9 +1,10 @@
 //! Warnings about keys that have no effect. Every key is obeyed, refused, or named here.
 //!
 //! This file compares the keys of a document with the rows. `ineffective` has the rules for keys that are known, but
-//! lose against another key.
+//! lose against another key, and `selecting` for those whose lack of effect is an error.
 
 mod ineffective;
+pub mod selecting;
 
 use std::fmt;
 

@@ -29,10 +29,7 @@ fn citus_is_loaded_first_in_every_role() {
 }
 
 #[test]
-fn an_incomplete_section_is_named_and_a_bad_group_refused() {
-    let incomplete = checked(&with("citus: {group: 1}\n"));
-    assert_eq!(incomplete.postgres.citus, None);
-    assert!(incomplete.warnings.iter().any(|warning| warning.starts_with("citus is ignored")));
+fn a_bad_group_is_refused() {
     for group in ["-1", "one", "9999999999"] {
         let errors = errors_of(&with(&format!("citus: {{group: {group}, database: d}}\n")), None);
         assert!(errors.concat().contains("citus.group"), "{group}: {errors:?}");

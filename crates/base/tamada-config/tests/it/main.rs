@@ -24,6 +24,7 @@ mod restart_only;
 mod router;
 mod secret_files;
 mod sections;
+mod selecting_keys;
 mod settings;
 mod validator;
 mod vip_programs;
