@@ -68,7 +68,7 @@ async fn secure(data_dir: &Path, known: Option<Exemption>, takeover: Option<Take
     let configured = data_dir.to_owned();
     let inspecting = tokio::task::spawn_blocking(move || {
         let primary = RunningPrimary::find(&configured)?;
-        let is_pending = !primary.was_started_by_an_agent() && takeover.is_some_and(|it| it.is_pending());
+        let is_pending = takeover.is_some_and(|it| it.is_pending());
         let known = is_pending.then_some(Exemption::AwaitsAdoption).or(known);
         Some((exemption(&primary, &real_path::resolve(&configured), known, exit), primary))
     });

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use tamada_fence::data_dirs::patroni_of;
 use tamada_init::Takeover;
 use tamada_model::{Cluster, Job, JobEnd, State};
 use tamada_postgres::{JobHandle, Postgres};
@@ -26,6 +27,10 @@ enum Obstacle {
     NoDcs(String),
     #[error("cannot adopt PostgreSQL: the DCS already has a cluster of this name")]
     OtherCluster,
+    #[error(
+        "cannot adopt PostgreSQL while Patroni (pid {0}) manages it\nHint: pause that cluster, and stop and disable Patroni on all its hosts."
+    )]
+    Patroni(i32),
     #[error("cannot adopt PostgreSQL yet: {0}")]
     NotPrepared(String),
     #[error("a signal arrived before the restart, so PostgreSQL is not adopted yet")]
@@ -63,7 +68,9 @@ impl DcsWait<'_> {
             let signal = match obstacle {
                 Obstacle::Signalled(signal) => Ok(signal),
                 Obstacle::NoDcs(_) => timeout(RETRY_INTERVAL, signals.next()).await,
-                Obstacle::OtherCluster | Obstacle::NotPrepared(_) => timeout(PREPARE_INTERVAL, signals.next()).await,
+                Obstacle::OtherCluster | Obstacle::Patroni(_) | Obstacle::NotPrepared(_) => {
+                    timeout(PREPARE_INTERVAL, signals.next()).await
+                }
                 // Each attempt would restart the server.
                 Obstacle::Undone(_) | Obstacle::NotUndone { .. } => Ok(signals.next().await),
             };
@@ -99,6 +106,9 @@ impl DcsWait<'_> {
         let cluster = read.map_err(|error| Obstacle::NoDcs(error.to_string()))?;
         if cluster.system_id().is_some() || !cluster.is_unlocked() {
             return Err(Obstacle::OtherCluster);
+        }
+        if let Some(pid) = patroni_of(&self.checked().postgres.data_dir) {
+            return Err(Obstacle::Patroni(pid));
         }
         self.step(Takeover::prepare).await.map_err(Obstacle::NotPrepared)?;
         // The checkpoint can take minutes. An agent that was stopped meanwhile would leave the server down.

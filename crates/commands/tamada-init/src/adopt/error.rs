@@ -35,7 +35,8 @@ pub enum AdoptError {
     Standby(PathBuf),
     #[error(
         "the server is already managed by Tamada or Patroni: {} exists\n\
-         Hint: `sudo tamadactl list` shows its cluster. If no agent manages it any more, remove that file.",
+         Hint: `sudo tamadactl list` shows its cluster. If that cluster is stopped for good on all its hosts, remove that \
+         file.",
         .0.display()
     )]
     Managed(PathBuf),

@@ -122,7 +122,9 @@ impl Takeover {
         remove(&self.path(PENDING))?;
         // This precedes the stop, so that a failure costs no downtime.
         underway.debian_clusters.iter().filter(|it| !it.is(data_dir)).try_for_each(debian::Cluster::set_aside)?;
-        if !RunningServer::find(data_dir).is_some_and(|server| server.was_started_by_an_agent) {
+        // Patroni's server has an agent's command line too. `prepare` has found no cache, and this step writes it last.
+        let is_switched = data_dir.join(DYNAMIC_FILE).exists();
+        if !(is_switched && RunningServer::find(data_dir).is_some_and(|server| server.was_started_by_an_agent)) {
             if let Ok(postmaster) = Postmaster::in_directory(data_dir) {
                 postmaster.stop()?;
             }

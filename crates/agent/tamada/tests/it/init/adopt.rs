@@ -291,3 +291,21 @@ fn a_server_that_cannot_be_adopted_is_refused_before_any_change() {
         hosts.succeeds(0, &hosts.install_command(0, "main/db1"));
     });
 }
+
+/// Patroni, stopped in a pause, leaves a server whose command line is like that of an agent's own.
+#[test]
+fn a_server_that_patroni_started_is_restarted_with_the_new_files() {
+    on_hosts(1, |mut hosts| {
+        let start = "echo \"archive_command = 'true mine'\" >>conf/postgresql.conf
+            postgres -D $DATA --config-file=$PWD/conf/postgresql.conf --cluster_name=old -carchive_mode=on >old.log 2>&1 &
+            for _ in $(seq 600); do pg_isready -qp 5433 && break; sleep .1; done";
+        start_old_server(&hosts, &format!("{}{start}", DEBIAN.split_once("pg_ctl").unwrap().0));
+        let old = hosts.cluster.postmaster(0);
+        hosts.succeeds(0, "tamada init --adopt --name main db1=10.0.0.1");
+        set_up_first(&mut hosts);
+        wait_for_log(&hosts, "the leader with the lock");
+        assert_ne!(hosts.cluster.postmaster(0), old);
+        hosts.succeeds(0, "tamadactl restart main db1 --force");
+        assert_eq!(sql(&hosts, 0, "select n, current_setting('archive_command') from u"), "1|true mine");
+    });
+}
