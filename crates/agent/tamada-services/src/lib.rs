@@ -32,6 +32,7 @@ pub mod service;
 pub mod slots;
 pub mod slow_comparison;
 pub mod staleness;
+pub mod subnets;
 pub mod upgrade;
 pub mod vip;
 pub mod watched_hosts;

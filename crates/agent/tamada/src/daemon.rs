@@ -33,6 +33,7 @@ use tamada_services::host::HostSampler;
 use tamada_services::metrics::AgentMetrics;
 use tamada_services::router::MemberRouter;
 use tamada_services::router_reads::RouterReads;
+use tamada_services::subnets::{FIRST_TIMEOUT, SubnetWatch};
 use tamada_services::vip::{self, Vips};
 use tamada_services::watched_hosts::WatchedHosts;
 use tamada_services::{
@@ -132,6 +133,7 @@ async fn start(mut configuration: Configuration, log: log::Handle) -> Result<Exi
 struct Prepared {
     joined: Joined,
     postgres: Postgres,
+    subnets: SubnetWatch,
     /// A primary that no agent had started ran before this agent had read the DCS.
     found_primary: bool,
 }
@@ -158,9 +160,11 @@ async fn prepare(
     }
     postgres.configurator().set_paused(checked.settings.pause);
     postgres.standbys().record_members(&joined.cluster, checked.settings.ttl);
+    let mut subnets = SubnetWatch::new(&postgres, tamada_init::interface_networks);
+    subnets.update(checked, Some(&joined.cluster), FIRST_TIMEOUT).await;
     postgres.configurator().reconfigure(checked.postgres.clone(), false).await;
     postgres.adopt().await;
-    Ok(Some(Prepared { joined, postgres, found_primary }))
+    Ok(Some(Prepared { joined, postgres, subnets, found_primary }))
 }
 
 fn assemble(
@@ -168,7 +172,7 @@ fn assemble(
     log: log::Handle,
     parts: Prepared,
 ) -> Result<(Driver, Option<EmbeddedNode>), FatalError> {
-    let Prepared { joined: Joined { dcs, cluster, name, listener }, postgres, found_primary } = parts;
+    let Prepared { joined: Joined { dcs, cluster, name, listener }, postgres, subnets, found_primary } = parts;
     let is_consul = matches!(configuration.checked().dcs, tamada_model::DcsConfig::Consul(_));
     let agent = Agent::new(configuration.setup()).with_early_session_ends(is_consul);
     let agent = agent.with_outdated_data(name.may_be_outdated());
@@ -183,6 +187,7 @@ fn assemble(
     backups::start(&context, executor.claim.agent());
     let restores = backups::restore::start(&executor.postgres, configuration.layers());
     roster::start(&context);
+    context.spawn(subnets);
     claim::start(&context);
     upgrade::start(&context);
     let (events, requests) = (event_inbox, request_inbox);

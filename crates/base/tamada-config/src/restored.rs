@@ -1,5 +1,7 @@
 //! A cluster that begins with a repository's data: its bootstrap method, and its first dynamic configuration.
 
+use std::collections::BTreeSet;
+
 use serde_json::{Value, json};
 use tamada_model::{Document, RepositoryUrl, Timeline};
 
@@ -9,6 +11,7 @@ use crate::rows::key;
 use crate::secrets::{Entry, Name, Secrets};
 
 const RULES: &str = key!("postgresql.pg_hba");
+const SUBNETS: &str = "{subnets}";
 const PURPOSES: [&str; 3] = ["superuser", "replication", "rewind"];
 
 /// The section of a bootstrap method that has `url` instead of `command`.
@@ -72,7 +75,8 @@ pub fn restore(file: &Document, initial: &Document, source: &Source, stanza: &st
     let of_file = PURPOSES
         .map(|purpose| text(file, &format!("postgresql.authentication.{purpose}.username")).unwrap_or_default());
     let old = former.configuration.as_ref().unwrap_or(initial);
-    let old_rules = former.configuration.as_ref().and_then(|old| file_lines(old, RULES)).unwrap_or(former.pg_hba);
+    let old_rules = former.configuration.as_ref().and_then(|old| file_lines(old, RULES));
+    let old_rules = old_rules.unwrap_or_else(|| former.pg_hba.clone());
     let recorded = if former.roles[0].is_some() { former.roles } else { roles_in(&old_rules) };
     let roles: RoleNames = std::array::from_fn(|at| recorded[at].clone().unwrap_or_else(|| of_file[at].clone()));
     let new_rules = file_lines(initial, RULES).unwrap_or_default();
@@ -81,19 +85,44 @@ pub fn restore(file: &Document, initial: &Document, source: &Source, stanza: &st
         true => with_parameters_of(old, initial),
         false => successor(old, initial, stanza),
     };
-    let rules: Vec<String> = match source.is_copy || old_rules.is_empty() {
-        true => new_rules.collect(),
-        false => {
-            let is_missing = |rule: &String| rule.contains("clientcert=") && !old_rules.contains(rule);
-            new_rules.filter(is_missing).chain(old_rules.iter().cloned()).collect()
-        }
-    };
+    let mut rules: Vec<String> = new_rules.clone().collect();
+    if !old_rules.is_empty() {
+        rules.retain(|rule| rule.contains("clientcert=") && !old_rules.contains(rule));
+        rules.extend(old_rules);
+    }
+    if source.is_copy {
+        let named: Vec<_> = new_rules.filter(|rule| names_a_network(rule) && !rules.contains(rule)).collect();
+        let lines = rules.iter().flat_map(|entry| entry.lines());
+        rules = lines.flat_map(|rule| as_on_the_original(rule, &former.pg_hba)).chain(named).collect();
+    }
     if !rules.is_empty() {
         set(&mut configuration, RULES, rules.into());
     }
     // These name programs and files of the former hosts.
     remove_parameters(&mut configuration, &["archive_command", "archive_library", "hba_file", "ident_file"]);
     Restored { configuration, roles: Some(roles).filter(|roles| *roles != of_file) }
+}
+
+/// Whether this is a rule from `tamada init --clients`.
+fn names_a_network(rule: &str) -> bool {
+    rule.starts_with("hostssl all all ") && rule.contains('/')
+}
+
+/// The rules for a copy, whose hosts may be in other subnets than the original's. `file` is the original's
+/// `pg_hba.conf`, which shows what `{subnets}` stood for. What `samenet` stood for is unknown.
+fn as_on_the_original(rule: &str, file: &[String]) -> Vec<String> {
+    let words: Vec<_> = rule.split_whitespace().take_while(|word| !word.starts_with('#')).collect();
+    let Some(address) = words.iter().skip(3).find(|word| [SUBNETS, "samenet"].contains(word)) else {
+        return vec![rule.to_owned()];
+    };
+    let mut networks = BTreeSet::from(["127.0.0.1/32", "::1/128"]);
+    if words.contains(&"reject") {
+        networks = BTreeSet::from(["all"]);
+    } else if *address == SUBNETS {
+        let expanded = file.iter().filter(|line| line.ends_with(SUBNETS));
+        networks.extend(expanded.filter_map(|line| line.split_whitespace().skip(3).find(|word| word.contains('/'))));
+    }
+    networks.into_iter().map(|network| rule.replacen(address, network, 1)).collect()
 }
 
 /// The former configuration, except for what was about the former hosts or a passing state.
@@ -115,7 +144,7 @@ fn successor(old: &Document, initial: &Document, stanza: &str) -> Document {
     new
 }
 
-/// A copy gets only the parameters. Other settings may name production's poolers, scripts, consumers and repository.
+/// A copy gets only the parameters, beside its rules. Other settings may name production's poolers, scripts, consumers and repository.
 fn with_parameters_of(old: &Document, initial: &Document) -> Document {
     let mut new = initial.clone();
     for path in PARAMETER_SECTIONS {
@@ -247,8 +276,22 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_has_only_the_parameters() {
-        let rules = [ADOPTED, "host all all samenet md5"];
+    fn a_copy_admits_no_client_that_the_original_refuses() {
+        let file = ["hostssl a b 10.0.0.0/24 md5 # {subnets}", "hostssl a b 10.9.0.0/24 md5"].map(str::to_owned);
+        for (rule, networks) in [
+            ("hostssl a b {subnets} md5", &["10.0.0.0/24", "127.0.0.1/32", "::1/128"][..]),
+            ("hostssl a b samenet md5", &["127.0.0.1/32", "::1/128"]),
+            ("hostssl a b samenet reject", &["all"]),
+            ("hostssl a b 10.1.0.0/16 md5 # {subnets}", &["10.1.0.0/16"]),
+        ] {
+            let rules = as_on_the_original(rule, &file);
+            assert_eq!(rules.iter().map(|rule| rule.split(' ').nth(3).unwrap()).collect::<Vec<_>>(), networks);
+        }
+    }
+
+    #[test]
+    fn a_copy_has_only_the_parameters_and_the_rules() {
+        let rules = [ADOPTED, "host app app 10.1.0.0/16 md5"];
         let postgresql = json!({"pg_hba": rules, "parameters": {"max_connections": 200, "archive_mode": "off"}});
         assert_eq!(
             restored(true, &adopted(), [None; 3]).0,

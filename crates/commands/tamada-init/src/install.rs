@@ -32,7 +32,7 @@ use crate::render::{
 use crate::script::Script;
 pub use addresses::vips;
 pub use application::{ApplicationError, uninstall};
-pub use network::{interface_addresses, is_own_address};
+pub use network::{interface_addresses, interface_networks, is_own_address};
 pub use programs::with_placeholder;
 pub use repository::RepositoryError;
 use service::{HostKind, Service};

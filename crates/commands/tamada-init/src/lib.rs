@@ -46,7 +46,7 @@ pub use adopt::debian::debian_clusters;
 pub use application::Application;
 pub use cli::definition;
 pub use error::Error;
-pub use install::interface_addresses;
+pub use install::{interface_addresses, interface_networks};
 use script::Script;
 
 /// Runs the command. `arguments` are those after `tamada init`.

@@ -3,6 +3,7 @@
 use ipnet::IpNet;
 use tamada_model::bin_dir;
 use tamada_model::citus::Group;
+use tamada_pg_client::hba::subnets;
 
 use crate::cluster::{Cluster, Host, Role};
 use crate::host::Address;
@@ -289,7 +290,7 @@ fn pg_hba(cluster: &Cluster) -> String {
     };
     let mut clients: Vec<_> = cluster.options.clients.iter().map(IpNet::to_string).collect();
     if clients.is_empty() {
-        clients.push("samenet".to_owned());
+        clients.push(subnets::PLACEHOLDER.to_owned());
     }
     let members: String = sources.iter().map(|from| format!("        - {}\n", rule_for_source(from))).collect();
     let clients: String =

@@ -30,6 +30,7 @@ mod sites;
 mod standby_slots;
 mod store;
 mod subscription;
+mod subnets;
 mod successor;
 
 use std::fs;

@@ -30,7 +30,12 @@ pub fn is_own_address(ip: IpAddr) -> bool {
 
 /// Empty if the kernel does not list them.
 pub fn interface_addresses() -> Vec<IpAddr> {
-    interfaces().iter().map(|(_, net)| net.addr()).collect()
+    interface_networks().iter().map(IpNet::addr).collect()
+}
+
+/// The same with their prefix lengths.
+pub fn interface_networks() -> Vec<IpNet> {
+    interfaces().into_iter().map(|(_, net)| net).collect()
 }
 
 /// A server that is being adopted keeps its port.

@@ -115,7 +115,7 @@ pub enum LineError {
     ReadsFile,
     #[error("the rule has an LDAP or RADIUS secret, and the dynamic configuration can be read without a password")]
     Secret,
-    #[error("the only placeholder is {{members}}, as the whole address of a rule")]
+    #[error("the only placeholders are {{members}} and {{subnets}}, as the whole address of a rule")]
     Placeholder,
 }
 
@@ -123,7 +123,7 @@ pub fn check(line: &str) -> Result<(), LineError> {
     let fields = fields(line);
     let is_misplaced = |(index, field): (usize, &Field)| {
         let has_brace = field.tokens.iter().any(|token| !token.is_quoted && token.text.starts_with('{'));
-        has_brace && !(index == 3 && super::members::is_in(line))
+        has_brace && !(index == 3 && (super::members::is_in(line) || super::subnets::is_in(line)))
     };
     let problems = [
         (

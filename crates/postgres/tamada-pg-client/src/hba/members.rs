@@ -39,14 +39,15 @@ pub fn hosts(cluster: &Cluster) -> Hosts {
     cluster.member_hosts().iter().filter_map(|host| Host::parse(host)).collect()
 }
 
-fn placeholder(line: &str) -> Option<Range<usize>> {
+/// Where a rule's address is, if that is the placeholder.
+pub(super) fn address_span(line: &str, placeholder: &str) -> Option<Range<usize>> {
     let fields = fields(line);
     let span = fields.get(3)?.span.clone();
-    (fields[0].text().starts_with("host") && line[span.clone()] == *PLACEHOLDER).then_some(span)
+    (fields[0].text().starts_with("host") && line[span.clone()] == *placeholder).then_some(span)
 }
 
 pub fn is_in(line: &str) -> bool {
-    placeholder(line).is_some()
+    address_span(line, PLACEHOLDER).is_some()
 }
 
 /// The lines that PostgreSQL gets for this one.
@@ -55,7 +56,7 @@ pub fn is_in(line: &str) -> bool {
 /// client certificate admits such a member from any address. Other rules get the name: with `trust`, `all` would admit
 /// every client.
 pub fn expand(line: &str, hosts: &Hosts) -> Vec<String> {
-    let Some(span) = placeholder(line) else { return vec![line.to_owned()] };
+    let Some(span) = address_span(line, PLACEHOLDER) else { return vec![line.to_owned()] };
     let method: Vec<String> = fields(line).iter().skip(4).map(Field::text).collect();
     let address = |host: &Host| match host {
         Host::Ip(ip) => format!("{ip}/{}", if ip.is_ipv4() { 32 } else { 128 }),

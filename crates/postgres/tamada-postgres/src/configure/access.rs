@@ -6,12 +6,12 @@
 use std::path::PathBuf;
 
 use tamada_model::{PendingConfiguration, PostgresConfig, Role};
-use tamada_pg_client::hba::members;
 
 use super::last_good::LastGood;
 use super::parameters::{Parameters, role_class};
 use super::pending::Step;
 use super::{Configurator, files};
+use crate::hba::Addresses;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum AccessFile {
@@ -49,9 +49,9 @@ impl AccessFile {
         by_role.get(role_class(role)).or(common.as_ref())
     }
 
-    pub(crate) fn text(self, entries: &[String], hosts: &members::Hosts) -> String {
+    pub(crate) fn text(self, entries: &[String], addresses: &Addresses) -> String {
         match self {
-            Self::Hba => files::access_file_text(&members::expand_all(entries, hosts)),
+            Self::Hba => files::access_file_text(&addresses.expand(entries)),
             Self::Ident => files::access_file_text(entries),
         }
     }
@@ -65,9 +65,9 @@ impl Configurator {
         parameters: &Parameters,
         role: Role,
     ) -> Vec<(AccessFile, String)> {
-        let hosts = self.hba.member_hosts(config);
+        let addresses = self.hba.addresses(config);
         self.conf.with(|conf| {
-            let (wanted, problems) = texts(config, parameters, role, &hosts, &mut conf.last_good);
+            let (wanted, problems) = texts(config, parameters, role, &addresses, &mut conf.last_good);
             conf.pending.report(Step::Access, problems);
             wanted
         })
@@ -79,7 +79,7 @@ fn texts(
     config: &PostgresConfig,
     parameters: &Parameters,
     role: Role,
-    hosts: &members::Hosts,
+    addresses: &Addresses,
     last_good: &mut LastGood,
 ) -> (Vec<(AccessFile, String)>, PendingConfiguration) {
     let (mut wanted, mut problems) = (Vec::new(), PendingConfiguration::new());
@@ -89,7 +89,7 @@ fn texts(
             last_good.record.access.remove(&file);
             continue;
         };
-        let text = file.text(entries, hosts);
+        let text = file.text(entries, addresses);
         let rejection = malformed(file, entries).or_else(|| last_good.block_reason(file, &text));
         let Some(rejection) = rejection else {
             wanted.push((file, text));

@@ -135,7 +135,7 @@ impl Configurator {
     }
 
     /// Starts a round now if an HA cycle could, and otherwise leaves it to the next cycle.
-    pub(crate) fn converge_soon(&self) {
+    pub fn converge_soon(&self) {
         self.converge_within(Duration::ZERO);
         let last = self.conf.with(|conf| conf.schedule.fingerprint);
         if let Some((files, ..)) = last {

@@ -1,4 +1,4 @@
-//! This member's `pg_hba.conf`: its hosts for `{members}`, its status, and the checks before a change.
+//! This member's `pg_hba.conf`: what `{members}` and `{subnets}` stand for, its status, and the checks before a change.
 
 mod lockout;
 mod members;
@@ -6,6 +6,9 @@ pub mod router;
 mod status;
 mod syntax;
 
+use tamada_model::PostgresConfig;
+use tamada_pg_client::hba;
+use tamada_pg_client::hba::subnets::HostSubnets;
 use tamada_process::disk::ThreadLimit;
 
 use crate::connect::Connector;
@@ -27,6 +30,7 @@ pub struct Hba {
     conf: Guarded<ConfState>,
     lifecycle: Lifecycle,
     hosts: Guarded<MemberHosts>,
+    subnets: Guarded<HostSubnets>,
     /// For the reads of the file that operators request.
     reads: ThreadLimit,
     /// For the directory in which PostgreSQL parses proposed rules.
@@ -48,8 +52,35 @@ impl Hba {
             conf: conf.clone(),
             lifecycle: lifecycle.clone(),
             hosts: Guarded::default(),
+            subnets: Guarded::default(),
             reads: ThreadLimit::new(1),
             checks: ThreadLimit::new(1),
         }
+    }
+
+    pub fn subnets(&self) -> HostSubnets {
+        self.subnets.get()
+    }
+
+    /// Returns whether the wanted `pg_hba.conf` may have changed.
+    pub fn record_subnets(&self, subnets: HostSubnets) -> bool {
+        self.subnets.with(|known| std::mem::replace(known, subnets).served != known.served)
+    }
+
+    pub(crate) fn addresses(&self, config: &PostgresConfig) -> Addresses {
+        Addresses { members: self.member_hosts(config), subnets: self.subnets().served }
+    }
+}
+
+/// What the placeholders stand for.
+pub(crate) struct Addresses {
+    members: hba::members::Hosts,
+    subnets: hba::subnets::Subnets,
+}
+
+impl Addresses {
+    /// The lines that PostgreSQL gets for these entries.
+    pub(crate) fn expand(&self, entries: &[String]) -> Vec<String> {
+        hba::subnets::expand_all(hba::members::expand_all(entries, &self.members), &self.subnets)
     }
 }

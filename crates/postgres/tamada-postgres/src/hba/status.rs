@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tamada_pg_client::hba::{line, members};
+use tamada_pg_client::hba::line;
 
 use super::Hba;
 use super::lockout::Lockout;
@@ -33,8 +33,7 @@ impl Hba {
         let config = self.config.get();
         let (text, files) = self.read_hba().await.unzip();
         let configured = AccessFile::Hba.entries(&config, self.lifecycle.get().role);
-        let hosts = self.member_hosts(&config);
-        let wanted = configured.map(|entries| files::access_file_text(&members::expand_all(entries, &hosts)));
+        let wanted = configured.map(|entries| files::access_file_text(&self.addresses(&config).expand(entries)));
         let is_running = self.connector.postmaster().is_some();
         let (last_good, loaded, mut pending) = self
             .conf
@@ -57,7 +56,7 @@ impl Hba {
     /// Changes nothing.
     pub async fn check(&self, entries: &[String]) -> Result<(), Objection> {
         let config = self.config.get();
-        let after = members::expand_all(&line::rules(entries), &self.member_hosts(&config));
+        let after = self.addresses(&config).expand(&line::rules(entries));
         let invalid = self.first_invalid(&after).await;
         if let Ok(Some(message)) = invalid {
             return Err(Objection::Invalid(message));

@@ -228,7 +228,7 @@ impl AsMember<'_> {
             let Some(own) = own.filter(|own| !own.is_empty() && !own.iter().any(|it| reads_a_file(it))) else {
                 continue;
             };
-            let text = file.text(own, &step.member.hba().member_hosts(&config));
+            let text = file.text(own, &step.member.hba().addresses(&config));
             let path = self.directory.join(format!("role_{}", file.name()));
             paths.insert(file.parameter().to_owned(), path.display().to_string());
             step.files.run(move |_| fs::write(&path, text).map_err(PgError::file("writing", &path))).await?;

@@ -248,14 +248,14 @@ fn the_rules_that_a_router_lets_clients_past_are_reported() {
         hosts.wait_for_replicas(0, 1);
         hosts.wait_until_healthy(0);
         let doctor = &doctor_command("");
-        let samenet = "'hostssl all all samenet scram-sha-256'";
+        let subnets = "'hostssl all all {subnets} scram-sha-256'";
         let limited = "does not limit the addresses of clients of the router on db1, because";
-        prints(&hosts, 0, doctor, &format!("{samenet} {limited} it admits the router"));
+        prints(&hosts, 0, doctor, &format!("{subnets} {limited} it admits the router"));
         let rule = "'hostssl app app 10.20.0.0/24 scram-sha-256'";
-        prints(&hosts, 0, &format!("tamadactl hba add {rule}"), &format!("Note: {rule} {limited} {samenet}"));
+        prints(&hosts, 0, &format!("tamadactl hba add {rule}"), &format!("Note: {rule} {limited} {subnets}"));
 
         let rule = "'host all all 10.0.0.3/32 reject'";
-        let bypassed = format!("{rule} does not keep out clients of the router on db1, because {samenet}");
+        let bypassed = format!("{rule} does not keep out clients of the router on db1, because {subnets}");
         for _ in ["added", "already present"] {
             prints(&hosts, 0, &format!("tamadactl hba add {rule}"), &format!("Warning: {bypassed}"));
         }

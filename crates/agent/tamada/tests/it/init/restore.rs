@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::backups_setup::{archive_wal, directory, leader, sql};
 use super::hosts::Hosts;
 use super::on_hosts;
+use super::subnets::admits;
 use crate::cluster::{poll_for, wait};
 use crate::doctor::doctor_command;
 
@@ -84,6 +85,7 @@ fn a_drill_leaves_the_backups_alone_even_with_the_wrong_command() {
     on_hosts(2, |mut hosts| {
         let repo = start_with_a_backup(&mut hosts);
         hosts.succeeds(0, "tamadactl edit-config --force -p work_mem=7MB -s slots.consumer.type=physical");
+        hosts.succeeds(0, "tamadactl hba add 'host all barred all reject'");
         // pgBackRest records the end of a backup in whole seconds.
         sql(&hosts, 0, "create table t as select 1 as n from pg_sleep(1)");
         sql(&hosts, 0, "create subscription s connection 'host=10.0.0.1' publication p with (connect = false)");
@@ -91,7 +93,9 @@ fn a_drill_leaves_the_backups_alone_even_with_the_wrong_command() {
         let target = sql(&hosts, 0, "select now()");
         sql(&hosts, 0, "insert into t values (2)");
         archive_wal(&hosts, 0);
-        shows(&hosts, 0, &format!("cat {repo}/archive/main/*/tamada-*.json"), "7MB");
+        for setting in ["7MB", "barred"] {
+            shows(&hosts, 0, &format!("cat {repo}/archive/main/*/tamada-*.json"), setting);
+        }
         let files = format!("cd {repo}; find . -name '*.history' -o -name 'tamada-*' -o -name backup.manifest | sort");
         let before = hosts.succeeds(0, &files);
 
@@ -113,6 +117,7 @@ fn a_drill_leaves_the_backups_alone_even_with_the_wrong_command() {
                      (select count(*) from pg_replication_slots)";
         assert_eq!(sql(&hosts, 1, state), "{1}|7MB|off|0");
         assert!(logs_in(&hosts, 1, &password(&hosts, 1)) && !logs_in(&hosts, 1, &password(&hosts, 0)));
+        assert!(admits(&hosts, 0, "10.0.0.2", "app") && !admits(&hosts, 0, "10.0.0.2", "barred"));
         let doctor = shows(&hosts, 1, "tamadactl doctor", "isolated");
         assert!(!doctor.contains("CRITICAL"), "{doctor}");
         assert!(hosts.cluster.log(0).contains("logical replication apply worker"));
