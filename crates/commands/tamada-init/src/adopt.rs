@@ -34,7 +34,7 @@ use crate::error::Error;
 use crate::files::Batch;
 use crate::generate::{next_steps, write_host};
 use crate::install::is_own_address;
-use crate::record::{AUTHORITY_DIR, Record};
+use crate::record::Record;
 use crate::script::{Script, up_to_date};
 use changes::{Changes, Plan};
 pub use error::AdoptError;
@@ -129,10 +129,10 @@ pub fn run(
     }
     Ok(format!(
         "{changes}\nThe cluster's files are in {}, and the server is unchanged. Install the hosts in any order.\n{}\n\
-         Move {} off the hosts, to a private place: it has the CA's key and all passwords.",
+         Then move {} off the hosts, to a private place: it has the CA's key and all passwords.",
         directory.display(),
         next_steps(cluster.hosts.iter(), &directory),
-        directory.join(AUTHORITY_DIR).display(),
+        directory.display(),
     ))
 }
 

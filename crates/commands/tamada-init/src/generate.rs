@@ -12,7 +12,7 @@ use crate::files::{Batch, PRIVATE, PUBLIC};
 use crate::host::Address;
 use crate::install::is_own_address;
 use crate::record::{AUTHORITY_DIR, Record};
-use crate::render::{self, CA_CERTIFICATE, CERTIFICATE, KEY, REST_PORT};
+use crate::render::{self, CA_CERTIFICATE, CERTIFICATE, CONFIG_DIR, KEY, REST_PORT};
 use crate::script::{Script, up_to_date};
 
 const EXISTS_HINT: &str = "to add a host, run `tamada init add`; after the loss of all hosts, `tamada init --restore`. For a \
@@ -54,13 +54,13 @@ pub fn create(
     };
     Ok(format!(
         "Wrote the cluster {} to {}.\n{warnings}{}{note}\n\n{}\n\n\
-         Move {} off the hosts, to a private place: it has the CA's key and all passwords.\n\
+         When all hosts are installed, move {} off the hosts, to a private place: it has the CA's key and all passwords.\n\
          It is needed only to add or replace a host, to renew certificates, and when all hosts are lost.",
         cluster.options.name,
         directory.display(),
         next_steps(cluster.hosts.iter(), &directory),
-        dashboard_steps(&cluster, &directory),
-        directory.join(AUTHORITY_DIR).display(),
+        dashboard_steps(&cluster),
+        directory.display(),
     ))
 }
 
@@ -102,14 +102,15 @@ fn new_authority_note(cluster: &Cluster, directory: &Path) -> String {
     )
 }
 
-fn dashboard_steps(cluster: &Cluster, directory: &Path) -> String {
+fn dashboard_steps(cluster: &Cluster) -> String {
     let urls = cluster.members().take(1).map(|host| format!("https://{}/ui", host.address.with_port(REST_PORT)));
     format!(
         "The dashboard will be at {}, and on every other database host.\n\
-         Let your browser trust {}, and log in as admin. On a host, this shows the password:\n\n  \
+         Accept its certificate in your browser, and log in as admin. On that host, these show the certificate's \
+         fingerprint and the password:\n\n  \
+         openssl x509 -in {CONFIG_DIR}/{CERTIFICATE} -noout -fingerprint -sha256\n  \
          sudo tamadactl password show restapi",
         urls.collect::<String>(),
-        directory.join(AUTHORITY_DIR).join(CA_CERTIFICATE).display(),
     )
 }
 

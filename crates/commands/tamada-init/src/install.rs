@@ -10,6 +10,7 @@ mod new_secrets;
 mod programs;
 mod repository;
 mod service;
+mod spent;
 mod trust;
 mod update;
 mod user;
@@ -64,6 +65,12 @@ pub enum HostError {
         .0.display()
     )]
     NoSource(PathBuf),
+    #[error(
+        "{} has no key: an installation has removed its secrets, and this host does not have its certificate\n\
+         Hint: copy this host's latest directory here. `tamada init replace` writes a new one.",
+        .0.display()
+    )]
+    Spent(PathBuf),
     #[error("{}: {errors}", path.display())]
     Invalid { path: PathBuf, errors: String },
     #[error("PostgreSQL's server programs are not installed\nHint: install the server package, or give --bin-dir.")]
@@ -111,6 +118,11 @@ pub enum HostError {
 }
 
 pub fn run(options: &InstallOptions, script: &mut Script) -> Result<String, Error> {
+    let report = install(options, script)?;
+    Ok(spent::remove_secrets(options) + &report)
+}
+
+fn install(options: &InstallOptions, script: &mut Script) -> Result<String, Error> {
     if options.source.try_exists().is_ok_and(|exists| !exists) {
         return Err(HostError::NoSource(options.source.clone()).into());
     }
@@ -123,6 +135,9 @@ pub fn run(options: &InstallOptions, script: &mut Script) -> Result<String, Erro
     let is_of_cluster_host = [MEMBER_FILE, WITNESS_FILE].iter().any(|file| options.source.join(file).exists());
     if is_of_cluster_host && application::found_in(Path::new(&options.config_dir))?.is_some() {
         return Err(ApplicationError::ApplicationHost.into());
+    }
+    if let Some(report) = spent::repeat(options, script)? {
+        return Ok(report);
     }
     if let Some(report) = trust::run(options, script)? {
         return Ok(report);
@@ -230,10 +245,9 @@ fn install_files(
     let bin_dir = bin_dir.as_deref();
     let programs = bin_dir.map(|directory| format!(", with PostgreSQL in {directory}"));
     Ok(format!(
-        "Installed {}{}.\nThe copy in {} contains passwords and is no longer needed.{}{}{backups}",
+        "Installed {}{}.{}{}{backups}",
         target.join(file_name).display(),
         programs.unwrap_or_default(),
-        options.source.display(),
         bin_dir.and_then(programs::warning).unwrap_or_default(),
         untested.flatten().unwrap_or_default(),
     ))

@@ -16,7 +16,7 @@ use crate::files::Batch;
 use crate::generate::{install_steps, next_steps, notes, write_host};
 use crate::host::Address;
 use crate::record::{AUTHORITY_DIR, DESCRIPTION, Record};
-use crate::render::{CA_CERTIFICATE, MEMBER_FILE, WITNESS_FILE};
+use crate::render::{CA_CERTIFICATE, CERTIFICATE};
 use crate::script::{Script, up_to_date};
 
 /// `is_port_given` is false if the options have only the default.
@@ -121,8 +121,7 @@ fn inherit(cluster: &mut Cluster, former: &Cluster, is_port_given: bool) -> Stri
 fn set_hosts_aside(directory: &Path, moved: &mut Vec<(PathBuf, PathBuf)>) -> Result<(), Error> {
     let entries = fs::read_dir(directory).map_err(Error::io("read", directory))?;
     let is_of_host = |path: &PathBuf| {
-        path.extension().is_none()
-            && [MEMBER_FILE, WITNESS_FILE, APPLICATION_FILE].iter().any(|file| path.join(file).exists())
+        path.extension().is_none() && [CERTIFICATE, APPLICATION_FILE].iter().any(|file| path.join(file).exists())
     };
     for path in entries.flatten().map(|entry| entry.path()).filter(is_of_host).collect::<Vec<_>>() {
         let old = old_name(&path);

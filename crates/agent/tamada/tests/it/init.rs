@@ -29,8 +29,8 @@ pub mod scripts;
 mod sites;
 mod standby_slots;
 mod store;
-mod subscription;
 mod subnets;
+mod subscription;
 mod successor;
 
 use std::fs;
@@ -79,7 +79,10 @@ fn an_untested_postgresql_is_installed_only_on_request() {
         let install = format!("PATH=..:/usr/bin {}", install.split_once(" --bin-dir").unwrap().0);
         let untested = add_version(99);
         refused(&hosts, &install, &format!("accept this one with --bin-dir {untested}"));
-        let report = hosts.succeeds(0, &format!("{install} --bin-dir {untested} && rm -r etc"));
+        let report = hosts.succeeds(
+            0,
+            &format!("cp -r main/db1 . && {install} --bin-dir {untested} && rm -r etc && cp db1/* main/db1"),
+        );
         assert!(report.contains("Warning: this release of Tamada is not tested with PostgreSQL 99"), "{report}");
         add_version(17);
         let (tested, report) = (add_version(19), hosts.succeeds(0, &install));
@@ -135,7 +138,16 @@ fn nothing_is_overwritten_or_left_half_written() {
         assert!(!home.join("etc").exists());
         drop(taken);
 
-        hosts.succeeds(0, &format!("chmod -R a+r main/db1 && umask 77 && {install}"));
+        hosts.succeeds(0, &format!("cp -r main/db1 kept && chmod -R a+r main/db1 && umask 77 && {install}"));
+        assert_eq!(hosts.succeeds(0, "ls main/db1"), "ca.crt\nhost.crt\n");
+        assert!(hosts.succeeds(0, &install).contains("already installed"));
+        refused(&hosts, &install.replace("/etc", "/other"), "an installation has removed its secrets");
+        // The role of Ansible tries a renewal on a copy of the installed files, below the directory itself.
+        hosts.succeeds(
+            0,
+            &format!("cp kept/* main/db1 && {} && ls main/db1/host.key", install.replace("/etc", "/main/db1/trial")),
+        );
+        let install = format!("cp kept/* main/db1 && {install}");
         for (path, expected) in [("", 0o755), ("tamada.yml", 0o640), ("host.key", 0o600), ("ca.crt", 0o644)] {
             assert_eq!(mode(&home.join("etc").join(path)), expected, "{path}");
         }

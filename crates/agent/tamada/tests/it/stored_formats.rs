@@ -447,7 +447,7 @@ fn extend_and_install_init(format: &str) {
         hosts.succeeds(0, "tamada init client main app1=10.1.0.5 && cmp main/app1/ca.crt main/db1/ca.crt");
         hosts.succeeds(0, "grep '10.0.0.1:8008.*10.0.0.4:8008.*10.0.0.5:8008' main/app1/router.yml");
 
-        hosts.succeeds(0, &hosts.install_command(0, "main/db1"));
-        hosts.succeeds(0, "cmp main/db1/host.key etc/host.key && grep \"interface: 'net'\" etc/tamada.yml");
+        hosts.succeeds(0, &format!("cp main/db1/host.key . && {}", hosts.install_command(0, "main/db1")));
+        hosts.succeeds(0, "cmp host.key etc/host.key && grep \"interface: 'net'\" etc/tamada.yml");
     });
 }

@@ -17,7 +17,7 @@ use self::packaged_pgbouncer::Unconfigured;
 use super::service::{self, Service};
 use super::trust::Trust;
 use super::user::User;
-use super::{HostError, InstallOptions, UpdateError, address, network, setting};
+use super::{HostError, InstallOptions, UpdateError, address, network, setting, spent};
 use crate::application::pooler::{CERTIFICATE, KEY, PASSWORDS, RULES, SETTINGS, registration, through_router};
 use crate::application::{APPLICATION_FILE, Application, READ_WRITE_PORT, ROUTER_DATA_DIR, ROUTER_FILE};
 use crate::error::Error;
@@ -264,6 +264,9 @@ fn check_ports(
 }
 
 fn generated_text(name: &str, options: &InstallOptions) -> Result<String, Error> {
+    if [KEY, PASSWORDS].contains(&name) && spent::is_spent(options, CERTIFICATE, KEY)? {
+        return read(&Path::new(&options.config_dir).join(name));
+    }
     Ok(read(&options.source.join(name))?.replace(&format!("{CONFIG_DIR}/"), &format!("{}/", options.config_dir)))
 }
 

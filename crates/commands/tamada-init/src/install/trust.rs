@@ -11,7 +11,7 @@ use crate::authority::pem_blocks;
 use crate::error::Error;
 use crate::files::{Batch, PUBLIC, read, read_if_present};
 use crate::record::Former;
-use crate::render::{CA_CERTIFICATE, CERTIFICATE, MEMBER_FILE, WITNESS_FILE};
+use crate::render::{CA_CERTIFICATE, CERTIFICATE, KEY, MEMBER_FILE, WITNESS_FILE};
 use crate::script::Script;
 
 /// Each service, and the file that shows that the host has it.
@@ -58,7 +58,7 @@ impl Trust {
 /// Installs a directory that has nothing but CAs, on any kind of host. `None` for another directory.
 pub fn run(options: &InstallOptions, script: &mut Script) -> Result<Option<String>, Error> {
     let (source, target) = (options.source.as_path(), Path::new(&options.config_dir));
-    let mut others = SERVICES.map(|(_, file)| file).into_iter().chain([CERTIFICATE]);
+    let mut others = SERVICES.map(|(_, file)| file).into_iter().chain([KEY]);
     if !source.join(CA_CERTIFICATE).exists() || others.any(|file| source.join(file).exists()) {
         return Ok(None);
     }

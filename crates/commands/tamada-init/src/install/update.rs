@@ -127,7 +127,7 @@ pub fn run(options: &InstallOptions, script: &mut Script) -> Result<Option<Strin
     let (from, to) = (source.display(), target.display());
     let has_changes = batch.skip_identical()?;
     let report = match has_changes {
-        true => format!("Updated {to} from {from}, which is no longer needed. The former files end in .old.N."),
+        true => format!("Updated {to} from {from}. The former files end in .old.N."),
         false => format!("{from} is already installed in {to}."),
     };
     batch.replace()?;
@@ -147,11 +147,11 @@ fn is_of_successor(old: &Document, new: &Document) -> bool {
 }
 
 /// PostgreSQL needs a reload for a new certificate, and the store's node a restart for a new address.
-fn apply(options: &InstallOptions, service: Service, script: &mut Script) -> Result<String, Error> {
+pub fn apply(options: &InstallOptions, service: Service, script: &mut Script) -> Result<String, Error> {
     let (marker, unit) = (Path::new(&options.config_dir).join(RESTART_PENDING), service.unit());
     let needs_restart = marker.exists();
     if !options.starts {
-        let action = if needs_restart { "restart" } else { "reload" };
+        let action = if needs_restart { "restart" } else { "start or reload" };
         return Ok(format!("To {action} {unit}.service, run this command again with --start."));
     }
     script.has_changed |= needs_restart || !service.is_started();

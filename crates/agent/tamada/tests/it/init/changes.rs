@@ -126,7 +126,11 @@ fn an_update_changes_only_addresses_and_certificates() {
             &format!("! grep ^bootstrap: etc/tamada.yml && sed {back} etc/tamada.yml | cmp - etc0/tamada.yml"),
         );
         hosts.succeeds(0, "! grep 10.0.0.1 etc/tamada.yml && cmp etc/tamada.yml.old.1 etc0/tamada.yml");
-        hosts.succeeds(0, &format!("{} && cmp etc/host.key main-renewed/db1/host.key", install("main-renewed/db1")));
+        hosts.succeeds(
+            0,
+            &format!("cp main-renewed/db1/host.key . && {} && cmp etc/host.key host.key", install("main-renewed/db1")),
+        );
+        assert_eq!(hosts.succeeds(0, "! grep -rl 'PRIVATE KEY\\|password:' main/db1 main-renewed/db1"), "");
         for (file, expected) in
             [("tamada.yml", 0o640), ("host.key", 0o600), ("host.key.old.1", 0o600), ("host.crt", 0o644)]
         {

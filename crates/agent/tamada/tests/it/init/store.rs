@@ -52,6 +52,7 @@ fn the_host_from_which_a_cluster_grew_bootstraps_no_second_store() {
 
         lose_disk_of_db1(&mut hosts);
         isolate(&hosts);
+        hosts.succeeds(0, "cp outdated/* db1");
         hosts.succeeds(0, &hosts.install_command(0, "db1"));
         hosts.start(0);
         wait_for_line(&hosts, 0, "no other node has connected");
