@@ -96,7 +96,7 @@ changed_only_the_readers_lines() {
   removed=$(sed -n 's/^ *"-  *\(.*\)",*$/\1/p; s/^ *"-\([a-z].*:.*\)",*$/\1/p' "$work/printed" | LC_ALL=C sort)
   own=$(sed -n '/^backup:/,$ b own; /# yours/! d; :own; s/^ *//; s/ *# yours.*//; p' "$control/cluster.yml" | sort)
   [ "$added" = "$own" ] || fail "The first deploy added: $added"
-  [ "$removed" = $'- hostssl all all samenet scram-sha-256\nmax_locks_per_transaction: 128' ] ||
+  [ "$removed" = $'- hostssl all all {subnets} scram-sha-256\nmax_locks_per_transaction: 128' ] ||
     fail "The first deploy removed: $removed"
 }
 

@@ -115,7 +115,7 @@ const HELP: &[Help] = &[
     Help::new(
         "tamadactl notify webhook",
         "reference/codes.md#Get notified",
-        &["sudo tamadactl notify webhook https://chat.example.com/hooks/KEY"],
+        &["sudo tamadactl notify webhook -"],
     ),
     Help::new(
         "tamadactl password",

@@ -124,7 +124,7 @@ pub async fn test_notify(ctx: &mut Context, args: &Args) -> Result<(), Failure> 
     match (has_failed, has_sent) {
         (true, _) => Err(Failure::command("Not every member could send the test notification")),
         (false, false) => Err(Failure::command("No member has notify.webhook or notify.command")
-            .with_hints([format!("set a webhook with: {} notify webhook URL", ctx.prog)])),
+            .with_hints([format!("set a webhook with: {} notify webhook -", ctx.prog)])),
         (false, true) => Ok(()),
     }
 }
