@@ -103,7 +103,7 @@ lose_both_databases_of_zabbix() {
   quietly zabbix 'systemd-run python3 /root/zabbix.py webhook'
   await "the webhook listens" on zabbix 'ss -Hltn | grep :8065'
   quietly db1 "$(zabbix_commands "Who reports an outage of Zabbix's database" |
-    sed 's,https://[^ ]*,http://10.0.0.5:8065/,')"
+    sed 's,\(sudo \)\?tamadactl notify webhook,echo http://10.0.0.5:8065/ | &,')"
   power_off db1
   power_off db2
   await "the witness reports the outage" on zabbix 'grep databases-lost notified'
