@@ -29,6 +29,7 @@ bootstrap:
     ttl: 6                           # seconds until a lost primary is replaced
     loop_wait: 1
     retry_timeout: 2
+    private_api: true                # only health checks and metrics need no password
     # synchronous_mode: true         # a failover loses no commit
     postgresql:
       use_pg_rewind: true

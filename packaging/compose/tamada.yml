@@ -17,6 +17,7 @@ bootstrap:
     ttl: 10
     loop_wait: 2
     retry_timeout: 4
+    private_api: true
     postgresql:
       use_pg_rewind: true
       parameters:

@@ -8,6 +8,8 @@ info:
     Routes, status codes and fields are Patroni's, except below `/tamada` and `/ui` and where marked. Plain text has
     the type `text/html`, as in Patroni. An unknown path gets 503 for `GET`, `HEAD` and `OPTIONS`, and otherwise 501.
     Operations with `security` check the allowlist, the client certificate and the password, each if it is configured.
+    With `private_api`, every other operation but the health checks, `/patroni`, `/metrics`, `/tamada/topology` and
+    `/tamada/watch` needs the password or a client certificate, and the status document has only its public fields without them.
     Every operation returns 421 if the header `Tamada-Member` or `Tamada-Scope` names another member or cluster.
   license: {name: MIT or Apache 2.0, identifier: MIT OR Apache-2.0}
 servers:

@@ -29,6 +29,7 @@ config:
       ttl: 30
       loop_wait: 10
       retry_timeout: 10
+      private_api: true
       # The history is an annotation, and Kubernetes allows an object 256 KiB of them.
       max_timelines_history: 100
       postgresql:

@@ -104,6 +104,7 @@ class InitCluster(Cluster):
         hosts += [f"--witness={self.dcs_host.address}"] if self._has_witness else []
         self.app.run(as_user(self.env.settings.user, [str(self.env.settings.tamada), "init", *options, *hosts]))
         self._tls = ssl.create_default_context(cafile=output / "ca/ca.crt")
+        self._present_certificate(output)
         if self._has_witness:
             self._start_witness(output / "witness")
         for member in self.members:
@@ -150,6 +151,12 @@ class InitCluster(Cluster):
 
     def client_file(self, name: str, sections: Mapping[str, object]) -> Path:
         return self.env.write(name, (self.env.network.directory / "n1.yml").read_text() + _as_yaml(sections))
+
+    def _present_certificate(self, output: Path) -> None:
+        """Only health checks and metrics can be read without one."""
+        if self._tls is not None:
+            host = output / self.members[0].host.name
+            self._tls.load_cert_chain(host / "host.crt", host / "host.key")
 
     def get(self, member: Member, path: str) -> tuple[int, str]:
         return request(self.app, member.host.address, REST_PORT, path, tls=self._tls)

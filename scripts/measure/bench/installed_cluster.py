@@ -33,6 +33,7 @@ class InstalledCluster(InitCluster):
         hosts += [f"--witness={self.dcs_host.address}"] if self._has_witness else []
         self._first.run(["tamada", "init", f"--name={SCOPE}", f"--bin-dir={self.env.settings.pg_bin}", *flags, *hosts])
         self._tls = ssl.create_default_context(cafile=self.ca_certificate())
+        self._present_certificate(self.ca_certificate().parents[1])
         if self._has_witness:
             witness = Machine(self.dcs_host, self.env.network.directory)
             witness.install(f"{SCOPE}/witness")

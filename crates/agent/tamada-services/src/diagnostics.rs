@@ -42,7 +42,7 @@ use crate::dcs::EmbeddedNode;
 use crate::equivalence::Comparisons;
 use crate::host::HostSampler;
 
-pub(crate) use exposure::make_public;
+pub(crate) use exposure::public_part;
 pub use routing::ProblemSource;
 
 /// A document that the agent collects on request.
@@ -174,10 +174,8 @@ impl Collector {
         }
         collected.secrets = Some(self.secrets.borrow().clone());
         collected.services = services(&self.runner);
-        if !may_write {
-            make_public(&mut collected);
-        }
-        json!(Diagnostics { received_at: received.wall, sent_at: clock::now().wall, restricted, ..collected })
+        let facts = Diagnostics { received_at: received.wall, sent_at: clock::now().wall, restricted, ..collected };
+        if may_write { json!(facts) } else { public_part(facts) }
     }
 
     async fn collect(&self, layers: &Arc<Layers>, report: &Report, inquiry: Inquiry) -> Diagnostics {

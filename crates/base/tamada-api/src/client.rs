@@ -109,9 +109,9 @@ impl Client {
         self.send(Call { method: Method::GET, url: url.to_owned(), body: None, has_password: false }, timeout).await
     }
 
-    /// Like [`Client::get`], for a URL that should lead to this member.
+    /// Like [`Client::get`], with the password, for a URL that should lead to this member.
     pub async fn get_from(&self, name: &MemberName, url: &str, timeout: Duration) -> Result<Response, CallError> {
-        let call = Call { method: Method::GET, url: url.to_owned(), body: None, has_password: false };
+        let call = Call { method: Method::GET, url: url.to_owned(), body: None, has_password: true };
         self.send_to(name, call, timeout).await
     }
 

@@ -37,25 +37,25 @@ routes! {
     // `server/read.rs` answers these.
     reads {
         /// Also every other health check, and every unknown path, which gets 503 as in Patroni.
-        Health { GET "/" -> MemberStatus as MemberStatus::parse, Open, secs(5) }
+        Health { GET "/" -> MemberStatus as MemberStatus::parse, Filtered, secs(5) }
         Liveness { GET "/liveness", Open, secs(5) }
         Readiness { GET "/readiness", Open, secs(5) }
-        Status { GET "/patroni" -> MemberStatus as MemberStatus::parse, Open, secs(5) }
-        Cluster { GET "/cluster" -> Value, Open, secs(5) }
-        History { GET "/history" -> Value, Open, secs(5) }
-        Config { GET "/config" -> Value, Open, secs(5) }
+        Status { GET "/patroni" -> MemberStatus as MemberStatus::parse, Filtered, secs(5) }
+        Cluster { GET "/cluster" -> Value, Private, secs(5) }
+        History { GET "/history" -> Value, Private, secs(5) }
+        Config { GET "/config" -> Value, Private, secs(5) }
         Metrics { GET "/metrics", Open, secs(5) }
-        FailsafeMembers { GET "/failsafe" -> Value, Open, secs(5) }
+        FailsafeMembers { GET "/failsafe" -> Value, Private, secs(5) }
         /// Also every path below it. It has access rules of its own.
         Dashboard { GET "/ui", Open, secs(5) }
-        OpenApi { GET "/tamada/openapi.yaml", Open, secs(5) }
-        Why { GET "/tamada/why" -> WhyDocument, Open, secs(3) }
-        Progress { GET "/tamada/progress" -> Value, Open, secs(2) }
-        UpgradeState { GET "/tamada/upgrade" -> model::Upgrade as parse_upgrade, Open, secs(5) }
+        OpenApi { GET "/tamada/openapi.yaml", Private, secs(5) }
+        Why { GET "/tamada/why" -> WhyDocument, Private, secs(3) }
+        Progress { GET "/tamada/progress" -> Value, Private, secs(2) }
+        UpgradeState { GET "/tamada/upgrade" -> model::Upgrade as parse_upgrade, Private, secs(5) }
         Topology { GET "/tamada/topology" -> Value, Open, TOPOLOGY_TIMEOUT.saturating_add(secs(1)) }
         Watch { GET "/tamada/watch" -> Value, Open, WATCH_TIMEOUT.saturating_add(secs(5)) }
         /// The repository may be an object store far away.
-        BackupsOnly { GET "/tamada/backups?archive=false" -> Catalog as catalog, Open, secs(10) }
+        BackupsOnly { GET "/tamada/backups?archive=false" -> Catalog as catalog, Private, secs(10) }
         AllRepositories { GET "/tamada/backups?repos=all" -> Catalog as catalog, Protected, PGBACKREST_TIMEOUT }
         /// Reading the archive downloads WAL, and a point-in-time recovery waits for its turn to do that.
         Backups { GET "/tamada/backups" -> Catalog as catalog, Protected, PGBACKREST_TIMEOUT }
@@ -83,7 +83,7 @@ routes! {
     // The server only parses these, and passes them to `AgentHandle::answer`.
     services {
         /// A member needs up to 4 s for its diagnostics.
-        Diagnostics { GET "/tamada/diagnostics" -> diagnostics::Diagnostics, Open, secs(6) }
+        Diagnostics { GET "/tamada/diagnostics" -> diagnostics::Diagnostics, Private, secs(6) }
         /// `FullDiagnostics` that reuse no earlier result.
         FreshDiagnostics { POST "/tamada/diagnostics?fresh=true" -> diagnostics::Diagnostics, Protected, secs(8) }
         /// For a busy member, which then waits 6 s for PostgreSQL, and as long for its disks.
@@ -98,7 +98,7 @@ routes! {
         /// The member waits 10 s for the repository.
         ReplayPlan { POST "/tamada/backups/replay" -> Option<backups::ReplayPlan>, Protected, secs(12) }
         BackupTrial(TrialRequest) { POST "/tamada/backups/trial" -> TrialResponse, Protected, PGBACKREST_TIMEOUT }
-        Events { GET "/tamada/events" -> EventsDocument, Open, secs(3) }
+        Events { GET "/tamada/events" -> EventsDocument, Private, secs(3) }
         /// Replies with the member's events, after it has merged the sender's into them.
         MergeEvents(EventsDocument) { POST "/tamada/events" -> EventsDocument, Change, secs(3) }
         /// The member gives a notification 10 s.

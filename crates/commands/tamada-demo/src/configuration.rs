@@ -72,6 +72,7 @@ bootstrap:
     retry_timeout: 0.75
     synchronous_mode: quorum
     fast_failover: true
+    private_api: true
     postgresql: {{use_pg_rewind: true, parameters: {{max_locks_per_transaction: 128}}}}
   initdb: [{{encoding: UTF8}}, {{auth-host: scram-sha-256}}, data-checksums, no-sync]
 postgresql:

@@ -321,6 +321,8 @@ pub struct RestApiConfig {
     pub authentication: Option<BasicAuth>,
     /// Accepted too, while the password is being rotated.
     pub second_password: Option<Secret>,
+    /// `private_api` of the dynamic configuration.
+    pub is_private: bool,
     /// As configured: networks, addresses or host names. Empty: all clients are allowed.
     pub allowlist: Vec<String>,
     pub allowlist_include_members: bool,

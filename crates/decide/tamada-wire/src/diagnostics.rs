@@ -1,6 +1,7 @@
 //! The bodies of `/tamada/diagnostics` and `/tamada/settings`. They hold facts only; `tamadactl doctor` has the rules.
 //!
-//! Unknown keys are ignored and a missing `Option` is `None`, so a later version may add fields.
+//! Unknown keys are ignored and a missing `Option` is `None`, so a later version may add fields. A new fact is
+//! only in the response to `POST`, until [`crate::public`] declares it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -374,6 +375,9 @@ pub struct HbaRule {
 pub struct Restricted {
     /// Write requests need no password, certificate or listed address.
     pub rest_is_open: bool,
+    /// Reads need no credentials although writes do, and the operator has not chosen that with `private_api`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub api_is_public: bool,
     /// Why the embedded store is easy to break into.
     pub raft_weakness: Option<String>,
     /// The warnings about keys that have no effect.

@@ -19,6 +19,7 @@ pub mod integrity;
 pub mod json;
 pub mod keys;
 pub mod parameters;
+pub mod public;
 pub mod rest;
 pub mod stanza;
 pub mod time;

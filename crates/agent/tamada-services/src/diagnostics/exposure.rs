@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use serde_json::{Value, json};
 use tamada_config::Layers;
 use tamada_model::{Document, RaftConfig, Report, RestApiConfig, VerifyClient};
-use tamada_wire::diagnostics::{Diagnostics, HIDDEN_PATH, HbaRule, HbaRules, HbaSource, Host, Restricted, Trials};
+use tamada_wire::diagnostics::{Diagnostics, HbaRule, HbaRules, HbaSource, Restricted, Trials};
 use tamada_wire::hba::RouterBypass;
 
 /// Without TLS, a recorded handshake lets an attacker test passwords offline.
@@ -20,8 +21,12 @@ pub fn restricted(
     trials: Trials,
     rejected_reload: Option<String>,
 ) -> Restricted {
+    let restapi = &layers.checked.restapi;
     Restricted {
-        rest_is_open: is_open(&layers.checked.restapi),
+        rest_is_open: is_open(restapi),
+        api_is_public: has_credentials(restapi)
+            && admits_strangers(restapi)
+            && !layers.dynamic.contains_key("private_api"),
         raft_weakness: layers.checked.dcs.raft().and_then(weakness),
         ignored_settings: layers.ignored(stored_config(report)),
         hba_rules: Some(HbaRules(hba_rules)),
@@ -55,37 +60,15 @@ fn hba_lines(layer: &Document) -> Option<BTreeSet<Vec<&str>>> {
     Some(rules.filter(|words| !words.is_empty()).collect())
 }
 
-/// Leaves what a caller that may not write gets.
-pub fn make_public(facts: &mut Diagnostics) {
-    // The reason may name a file.
+/// The facts that [`tamada_wire::public`] declares, without what their texts quote from files and programs.
+pub fn public_part(mut facts: Diagnostics) -> Value {
     for unread in facts.preconditions.iter_mut().flat_map(|facts| &mut facts.unread) {
         unread.truncate(unread.find(": ").unwrap_or(unread.len()));
     }
-    for difference in facts.equivalence.iter_mut().flat_map(|comparison| &mut comparison.differences) {
-        difference.affected.clear();
-    }
-    facts.equivalence.iter_mut().for_each(|comparison| comparison.published = None);
     for problem in facts.routing.iter_mut().flat_map(|routing| &mut routing.problems) {
         problem.message.truncate(problem.message.find(crate::vip::OUTPUT_MARK).unwrap_or(problem.message.len()));
     }
-    facts.restricted = None;
-    facts.services.iter_mut().for_each(|service| service.problems.clear());
-    facts.host.iter_mut().for_each(hide_paths);
-}
-
-/// Removes the host's paths, and the errors that quote them.
-fn hide_paths(host: &mut Host) {
-    let hidden = || HIDDEN_PATH.to_owned();
-    // They show which security updates are not in force.
-    (host.replaced_in_agent, host.replaced_in_postgres) = Default::default();
-    host.volumes.iter_mut().for_each(|volume| volume.path = hidden());
-    host.watchdog.iter_mut().for_each(|watchdog| watchdog.device = hidden());
-    for certificate in &mut host.certificates {
-        certificate.file = hidden();
-        if let Err(error) = &mut certificate.expires_at {
-            *error = "the file cannot be loaded".to_owned();
-        }
-    }
+    tamada_wire::public::diagnostics(json!(facts))
 }
 
 /// `/config` as written, with its invalid values.
@@ -93,12 +76,20 @@ pub fn stored_config(report: &Report) -> Option<&Document> {
     Some(&*report.cluster.as_ref()?.config.as_ref()?.value)
 }
 
+fn has_credentials(restapi: &RestApiConfig) -> bool {
+    restapi.authentication.is_some() || restapi.tls.cert.is_some() && restapi.verify_client != VerifyClient::None
+}
+
+/// With `verify_client: required`, a client without a certificate reads nothing.
+fn admits_strangers(restapi: &RestApiConfig) -> bool {
+    restapi.tls.cert.is_none() || restapi.verify_client != VerifyClient::Required
+}
+
 fn is_open(restapi: &RestApiConfig) -> bool {
-    let needs_certificate = restapi.tls.cert.is_some() && restapi.verify_client != VerifyClient::None;
     let has_allowlist = !restapi.allowlist.is_empty() || restapi.allowlist_include_members;
     let is_everywhere = |entry: &String| entry.trim().ends_with("/0") || entry.trim().ends_with("/0.0.0.0");
     let checks_address = has_allowlist && !restapi.allowlist.iter().any(is_everywhere);
-    restapi.authentication.is_none() && !needs_certificate && !checks_address
+    !has_credentials(restapi) && !checks_address
 }
 
 /// With `cacert`, every client needs a certificate, so the password does not matter.

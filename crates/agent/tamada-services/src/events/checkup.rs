@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 use super::Shared;
 use super::detect::Input;
 use super::detect::findings::{Checkup, Tracker};
-use crate::diagnostics::make_public;
+use crate::diagnostics::public_part;
 use crate::sampled::Sampled;
 
 const INTERVAL: Duration = Duration::from_secs(60);
@@ -100,12 +100,18 @@ fn listing_interval(shared: &Shared) -> Duration {
     if has_problem { LISTING_INTERVAL_WITH_PROBLEM } else { LISTING_INTERVAL }
 }
 
-/// Any client may read the events. So each finding gets the words that `doctor` has for a caller without the
-/// password, and only its code if that caller would not see it.
+/// The events go to webhooks, and without `private_api` to any client. So each finding gets the words that `doctor` has
+/// for a caller without the password, and only its code if that caller would not see it.
 fn public_outcomes(mut observed: Observed, limits: Limits) -> Vec<Outcome> {
     let all = doctor::check(&observed, limits);
     let members = observed.cluster.iter_mut().flat_map(|cluster| &mut cluster.members);
-    members.flat_map(|member| &mut member.diagnostics).for_each(|diagnosed| make_public(&mut diagnosed.facts));
+    for member in members {
+        let Ok(diagnosed) = &mut member.diagnostics else { continue };
+        match serde_json::from_value(public_part(diagnosed.facts.clone())) {
+            Ok(facts) => diagnosed.facts = facts,
+            Err(error) => member.diagnostics = Err(error.to_string()),
+        }
+    }
     let public = doctor::check(&observed, limits);
     let reword = |mut full: Outcome| {
         if full.code.and_then(Code::escalation) == Some(Escalation::Unnamed) {

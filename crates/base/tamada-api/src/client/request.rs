@@ -148,12 +148,13 @@ mod tests {
     #[test]
     fn only_an_open_route_gets_no_password() {
         let has_password = |request: Request<Value>| request.to("http://a/patroni").expect("a URL").has_password;
-        assert!(!has_password(routes::BackupsOnly::request().untyped()));
-        assert!(!has_password(routes::Diagnostics::request().untyped()));
+        assert!(!has_password(routes::Topology::request()));
+        assert!(has_password(routes::Status::request().untyped()));
+        assert!(has_password(routes::Diagnostics::request().untyped()));
         assert!(has_password(routes::AllRepositories::request().untyped()));
         assert!(has_password(routes::FullDiagnostics::request().untyped()));
         for (route, _) in routes::ALL.iter().filter(|(route, _)| route.method != Method::GET) {
-            assert_ne!(route.kind, Kind::Open, "{route:?}");
+            assert!(matches!(route.kind, Kind::Protected | Kind::Change), "{route:?}");
         }
     }
 

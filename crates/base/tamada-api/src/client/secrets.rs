@@ -3,7 +3,7 @@
 use tamada_model::{Member, MemberName};
 use tamada_wire::diagnostics::SecretsStatus;
 
-use super::{CallError, Client};
+use super::{CallError, Client, RouteError};
 use crate::routes;
 
 /// The messages follow the member's name.
@@ -24,11 +24,15 @@ pub struct MemberSecrets {
 }
 
 impl Client {
-    /// The request needs no password, so a member that has missed a rotation answers too.
+    /// A certificate is enough for the request, so a member that has missed a rotation answers too.
     pub async fn secrets_of(&self, name: &MemberName, member: &Member) -> Result<MemberSecrets, NoStatus> {
         let request = routes::Diagnostics::request();
         let response = self.call_member(name, member, &request).await?;
-        let facts = request.decode(Ok(response)).map_err(|_| NoStatus::Unsupported)?;
+        let facts = request.decode(Ok(response)).map_err(|error| match error {
+            RouteError::Denied(_) => NoStatus::Unreachable(CallError::Impossible(error.to_string())),
+            RouteError::NoResponse(error) => NoStatus::Unreachable(error),
+            RouteError::Unsupported | RouteError::Failed(_) | RouteError::Malformed(..) => NoStatus::Unsupported,
+        })?;
         if facts.member != name.as_str() {
             return Err(NoStatus::OtherMember(facts.member));
         }

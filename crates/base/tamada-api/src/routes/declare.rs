@@ -18,8 +18,12 @@ pub struct Route {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
-    /// Any client may send it, and it gets no password.
+    /// Any client may send it, and it gets no password. Only for probes, metrics and routers.
     Open,
+    /// Any client may send it. With `private_api`, one that may not read gets only the public fields.
+    Filtered,
+    /// With `private_api`, it needs the password or a client certificate.
+    Private,
     /// Subject to access control, because it is costly or reveals what only operators should know. It changes nothing.
     Protected,
     /// Subject to access control, and a change for `--strict` unless [`Body::only_asks`].

@@ -39,8 +39,10 @@ pub(super) async fn check(
     headers: &HeaderMap,
     route: &Route,
 ) -> Result<(), ApiResponse> {
-    if route.kind == Kind::Open {
-        return Ok(());
+    match route.kind {
+        Kind::Open | Kind::Filtered => return Ok(()),
+        Kind::Private => return check_reader(policy, peer, headers),
+        Kind::Protected | Kind::Change => {}
     }
     if *route == routes::VipConnections::ROUTE && policy.is_open() && !is_member(agent, peer.address.ip()).await {
         return Err(denied());
@@ -50,7 +52,19 @@ pub(super) async fn check(
     check_client(policy, agent, peer, headers, checks_address).await
 }
 
-/// The same for the dashboard, except that a password makes the client certificate unnecessary. A browser would present
+/// With `private_api`, either a certificate or the password admits a reader. Members have both, so they still read each
+/// other when one has missed a rotation. An API that asks for neither stays open.
+pub(super) fn check_reader(policy: &Policy, peer: Peer, headers: &HeaderMap) -> Result<(), ApiResponse> {
+    if !policy.config.is_private || peer.has_certificate {
+        return Ok(());
+    }
+    if policy.expected_auth.is_none() && policy.requires_certificate() {
+        return Err(certificate_required());
+    }
+    check_password(policy, headers)
+}
+
+/// Like [`check`] for the dashboard, except that a password makes the client certificate unnecessary. A browser would present
 /// its certificate with any request, and the cluster's CA is often trusted by PostgreSQL and the DCS too. With
 /// `verify_client: required`, the TLS handshake still demands one.
 pub(super) async fn check_dashboard(
@@ -78,6 +92,10 @@ fn denied() -> ApiResponse {
     ApiResponse::text(StatusCode::FORBIDDEN, "Access is denied")
 }
 
+fn certificate_required() -> ApiResponse {
+    ApiResponse::text(StatusCode::FORBIDDEN, "client certificate required")
+}
+
 async fn check_client(
     policy: &Policy,
     agent: &impl AgentHandle,
@@ -89,7 +107,7 @@ async fn check_client(
         check_address(policy, agent, peer).await?;
     }
     if policy.requires_certificate() && !peer.has_certificate {
-        return Err(ApiResponse::text(StatusCode::FORBIDDEN, "client certificate required"));
+        return Err(certificate_required());
     }
     check_password(policy, headers)
 }

@@ -8,8 +8,8 @@ use serde_json::Value;
 use tamada_backup::CatalogDepth;
 use tamada_model::{Code, MemberName, Now, Report, Severity, Wait, Waiting};
 use tamada_os::locked;
-use tamada_wire::json;
 use tamada_wire::rest::{self, ClusterMode, StatusView, TimedFlags};
+use tamada_wire::{json, public};
 
 use super::query::Query;
 use super::refresh::{Freshness, position_age_ms};
@@ -37,7 +37,7 @@ impl<D: AgentHandle> Server<D> {
             }
             None if matches!(*request.method(), Method::HEAD | Method::OPTIONS) => {
                 self.refresher.refresh(&self.agent, Freshness::of_health_check).await;
-                ApiResponse::StatusOnly(self.health(&request).0)
+                ApiResponse::StatusOnly(self.health(&request, false).0)
             }
             None => ApiResponse::ErrorPage(StatusCode::NOT_IMPLEMENTED),
         };
@@ -70,10 +70,11 @@ impl<D: AgentHandle> Server<D> {
     async fn read(&self, route: Read, peer: access::Peer, request: &Request<Incoming>) -> ApiResponse {
         let (agent, query) = (&self.agent, || Query::parse(request.uri().query()));
         let status_only = |is_healthy| ApiResponse::StatusOnly(ApiResponse::health_status(is_healthy));
+        let may_read = || access::check_reader(&self.policy(), peer, request.headers()).is_ok();
         match route {
             Read::Health => {
                 self.refresher.refresh_health(agent, &query()).await;
-                let (status, body) = self.health(request);
+                let (status, body) = self.health(request, may_read());
                 ApiResponse::Body { status, content_type: JSON, body }
             }
             Read::Liveness => status_only(probe::is_alive(&agent.report(), agent.now().mono)),
@@ -81,7 +82,7 @@ impl<D: AgentHandle> Server<D> {
                 self.refresher.refresh(agent, Freshness::of_health_check).await;
                 status_only(probe::is_ready(&query(), &StatusView::new(&agent.report(), agent.now().mono)))
             }
-            Read::Status => self.status().await,
+            Read::Status => self.status(may_read()).await,
             Read::Metrics => self.metrics().await,
             Read::Progress => self.progress(),
             Read::Cluster => cluster(&agent.report(), agent.now()),
@@ -105,14 +106,14 @@ impl<D: AgentHandle> Server<D> {
         }
     }
 
-    async fn status(&self) -> ApiResponse {
+    async fn status(&self, may_read: bool) -> ApiResponse {
         let requested_at = self.agent.now().mono;
         self.refresher.refresh(&self.agent, Freshness::of_status).await;
         let (report, now) = (self.agent.report(), self.agent.now());
         let (addresses, age) = (self.agent.virtual_ips(), position_age_ms(&report, requested_at));
         let stale = self.agent.staleness();
         if addresses.is_none() && age.is_none() && stale.is_none() {
-            let body = self.status.body(&report, now);
+            let body = self.status.body(&report, now, may_read);
             return ApiResponse::Body { status: StatusCode::OK, content_type: JSON, body };
         }
         let mut document = rest::status_document(&report, now.mono);
@@ -125,7 +126,7 @@ impl<D: AgentHandle> Server<D> {
         if let Some(age) = age {
             document["xlog_age_ms"] = age.into();
         }
-        ApiResponse::json(StatusCode::OK, &document)
+        ApiResponse::json(StatusCode::OK, &visible(document, may_read))
     }
 
     fn progress(&self) -> ApiResponse {
@@ -153,18 +154,22 @@ impl<D: AgentHandle> Server<D> {
     }
 
     /// The status code and body of a health check.
-    fn health(&self, request: &Request<Incoming>) -> (StatusCode, Bytes) {
+    fn health(&self, request: &Request<Incoming>, may_read: bool) -> (StatusCode, Bytes) {
         let (report, now) = (self.agent.report(), self.agent.now());
         let view = StatusView::new(&report, now.mono);
         let query = Query::parse(request.uri().query());
         let stale = self.agent.staleness();
         let status =
             ApiResponse::health_status(health::is_healthy(request.uri().path(), &query, &view, stale.is_some()));
-        let Some(why) = stale else { return (status, self.status.body(&report, now)) };
+        let Some(why) = stale else { return (status, self.status.body(&report, now, may_read)) };
         let mut document = rest::status_document(&report, now.mono);
         document["stale"] = why.into();
-        (status, json::spaced(&document).into())
+        (status, json::spaced(&visible(document, may_read)).into())
     }
+}
+
+fn visible(status: Value, may_read: bool) -> Value {
+    if may_read { status } else { public::status(status) }
 }
 
 /// A stale view would misreport the other members, so it gives 503. Patroni also fails this request without the DCS.
@@ -215,7 +220,8 @@ fn failsafe(report: &Report) -> ApiResponse {
 /// never out of date.
 #[derive(Default)]
 pub(super) struct StatusCache {
-    last: Mutex<Option<Rendered>>,
+    public: Mutex<Option<Rendered>>,
+    full: Mutex<Option<Rendered>>,
 }
 
 struct Rendered {
@@ -225,15 +231,15 @@ struct Rendered {
 }
 
 impl StatusCache {
-    pub fn body(&self, report: &Arc<Report>, now: Now) -> Bytes {
+    pub fn body(&self, report: &Arc<Report>, now: Now, may_read: bool) -> Bytes {
         let timing = StatusView::new(report, now.mono).timed_flags();
-        let mut last = locked(&self.last);
+        let mut last = locked(if may_read { &self.full } else { &self.public });
         match &*last {
             Some(rendered) if Arc::ptr_eq(&rendered.report, report) && rendered.timing == timing => {
                 rendered.body.clone()
             }
             Some(_) | None => {
-                let body = Bytes::from(json::spaced(&rest::status_document(report, now.mono)));
+                let body = Bytes::from(json::spaced(&visible(rest::status_document(report, now.mono), may_read)));
                 *last = Some(Rendered { report: report.clone(), timing, body: body.clone() });
                 body
             }

@@ -44,6 +44,30 @@ async fn writes_require_the_password() {
     assert!(response.ends_with("\r\n\r\nreload scheduled"), "{response}");
 }
 
+#[tokio::test]
+async fn a_private_api_shows_a_stranger_only_health_checks_metrics_and_the_routes_for_routers() {
+    let authentication = Some(BasicAuth { username: "admin".into(), password: Secret::new("s3:cret") });
+    let config = tamada_model::RestApiConfig { authentication, is_private: true, ..config() };
+    let mut report = fixture::leader();
+    let facts = Arc::make_mut(report.postgres.as_mut().unwrap());
+    facts.pending_configuration.insert("pg_hba.conf".into(), "hunter2".into());
+    let (server, password) = (start_with(report, config), "Authorization: Basic YWRtaW46czM6Y3JldA==\r\n");
+    let of_tamada = "why events progress upgrade diagnostics backups?archive=false openapi.yaml";
+    let private = of_tamada.split(' ').map(|path| format!("/tamada/{path}"));
+    for path in private.chain(["/config", "/cluster", "/history", "/failsafe", "//config/x"].map(String::from)) {
+        assert_eq!(server.call("GET", &path, "").await, "401 no auth header received", "{path}");
+        assert!(!server.call_with("GET", &path, password, "").await.starts_with("401"), "{path}");
+    }
+    for path in ["/primary", "/patroni", "/liveness", "/readiness", "/metrics", "/tamada/topology", "/tamada/watch"] {
+        let response = server.get(path).await;
+        assert!(response.starts_with("HTTP/1.0 200 ") && !response.contains("hunter2"), "{response}");
+    }
+    for path in ["/primary", "/patroni", "/nonsense"] {
+        let full = format!("GET {path} HTTP/1.0\r\n{password}\r\n");
+        assert!(server.send(full).await.contains("hunter2") && !server.get(path).await.contains("hunter2"), "{path}");
+    }
+}
+
 /// These requests never reach the agent: an admitted `POST /failsafe` gets 502, and a truncated JSON body gets 400.
 async fn post_failsafe(report: Report, allowlist: &[&str], include_members: bool) -> String {
     call_with_allowlist(report, allowlist, include_members, ("POST", "/failsafe", "{}")).await

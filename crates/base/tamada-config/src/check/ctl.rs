@@ -94,7 +94,7 @@ fn client_settings(mut dcs: DcsConfig) -> DcsConfig {
 }
 
 fn member(document: &Document) -> Option<(MemberName, String)> {
-    let (name, restapi) = (text(document, key!("name"))?, super::restapi::restapi(document));
+    let (name, restapi) = (text(document, key!("name"))?, super::restapi::restapi(document, &Document::new()));
     let (host, _) = &restapi.connect_address;
     (!host.is_empty()).then(|| (MemberName::new(name), super::member::api_url(&restapi)))
 }

@@ -149,7 +149,7 @@ fn check_with(
     let (timing, corrections) = timing::timing(&dynamic_in_force, rows::chosen_dcs(&effective))?;
     warnings.extend(corrections);
     let mut settings = settings::settings(&dynamic_in_force, &effective, timing, &mut warnings);
-    let restapi = restapi::restapi(&effective);
+    let restapi = restapi::restapi(&effective, &dynamic_in_force);
     warnings.extend(restapi::warnings(&effective));
     let mut postgres = postgres::postgres(&effective, &settings, local.environment(), &mut warnings);
     warnings.extend(crate::backup_repository::apply(&mut postgres, &dynamic_in_force, &effective));

@@ -12,7 +12,7 @@ use crate::rows::{key, row};
 
 use super::required::error_at;
 
-pub fn restapi(effective: &Document) -> RestApiConfig {
+pub fn restapi(effective: &Document, dynamic: &Document) -> RestApiConfig {
     let address = |path: &str| text(effective, path).and_then(|text| hosts_and_port(&text, None));
     let listen = address(key!("restapi.listen")).unwrap_or_default();
     RestApiConfig {
@@ -20,6 +20,7 @@ pub fn restapi(effective: &Document) -> RestApiConfig {
         listen,
         authentication: basic_auth(effective, "restapi"),
         second_password: None,
+        is_private: row!("private_api").flag(dynamic),
         allowlist: scalars(effective, key!("restapi.allowlist")).unwrap_or_default(),
         allowlist_include_members: row!("restapi.allowlist_include_members").flag(effective),
         http_extra_headers: text_entries(effective, key!("restapi.http_extra_headers")),

@@ -90,6 +90,9 @@ pub(super) const ROWS: &[Row] = table![
     /// Why no member takes a virtual IP. The leader sets it if the cluster [may have been
     /// replaced](../operate/virtual-ip.md#after-a-long-outage), and you remove it.
     dynamic("vip_withheld", Kind::Text),
+    /// Only health checks, metrics and the routes for routers can be [read](rest-api.md#who-may-read) without the REST
+    /// API's password or a client certificate.
+    dynamic("private_api", Kind::Bool).default("false"),
     /// The [PgBouncers of application hosts](pgbouncer.md), as `name: host:port`. Set by `tamadactl pooler`.
     dynamic("poolers", Kind::Map).default("{}"),
     /// Time for which a member's replication slot is kept after its member key has expired.

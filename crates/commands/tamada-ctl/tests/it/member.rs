@@ -63,7 +63,8 @@ fn serve(mut stream: &TcpStream, script: &Mutex<Script>) -> std::io::Result<()> 
     if !body.is_empty() {
         request += &format!(" {}", String::from_utf8_lossy(&body));
     }
-    if let Some(credentials) = credentials {
+    // As in the recordings, which leave them out of a GET.
+    if let Some(credentials) = credentials.filter(|_| method != "GET") {
         request += &format!(" ({credentials})");
     }
     let reply = {

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde_json::Value;
-use tamada_api::client::{Client, Request};
+use tamada_api::client::{Client, Request, RouteError};
 use tamada_api::routes;
 use tamada_dcs::DcsError;
 use tamada_dcs_backends::embedded::remote_client;
@@ -291,11 +291,15 @@ async fn ask(client: &Client, api_url: &str) -> Response {
 
 /// The status code is ignored, because Patroni answers an unknown path with 503 and its status document.
 async fn get<R>(client: &Client, api_url: &str, request: Request<R>, timeout: Duration) -> Result<Value, Detail> {
-    let url = request.to(api_url).ok_or_else(|| format!("its api_url {api_url} is not a URL"))?.url;
+    let call = request.to(api_url).ok_or_else(|| format!("its api_url {api_url} is not a URL"))?;
+    let url = call.url.clone();
     let response = client
-        .get(&url, timeout)
+        .send(call, timeout)
         .await
         .map_err(|error| Detail::from(error).map(|error| format!("GET {url} failed: {error}")))?;
+    if let Err(error @ RouteError::Denied(_)) = request.decode(Ok(response.clone())) {
+        return Err(error.to_string().into());
+    }
     serde_json::from_slice(&response.body)
         .map_err(|_| format!("the response to GET {url} (status {}) is not JSON", response.status).into())
 }

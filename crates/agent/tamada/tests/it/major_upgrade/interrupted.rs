@@ -168,7 +168,8 @@ impl Run {
 
     /// Returns the version that the cluster ends with.
     fn await_end(&self) -> &'static str {
-        let state = "curl -sm 5 --noproxy 10.0.0.1 --cacert etc/ca.crt https://10.0.0.1:8008/tamada/upgrade";
+        let state = "curl -sm 5 --noproxy 10.0.0.1 --cacert etc/ca.crt --cert etc/host.crt --key etc/host.key \
+                     https://10.0.0.1:8008/tamada/upgrade";
         let major = wait("the upgrade has ended", || {
             let key: serde_json::Value = serde_json::from_str(&self.hosts.run(0, state).ok()?).ok()?;
             [("completed", "18"), ("aborted", "15")].into_iter().find(|(phase, _)| key["phase"] == *phase)

@@ -91,6 +91,7 @@ fn member(name: &str) -> MemberFacts {
         preconditions: None,
         restricted: Some(Restricted {
             rest_is_open: false,
+            api_is_public: false,
             raft_weakness: None,
             ignored_settings: Vec::new(),
             hba_rules: Some(HbaRules(Ok(Vec::new()))),

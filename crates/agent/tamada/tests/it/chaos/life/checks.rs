@@ -112,7 +112,8 @@ impl Life {
             return Value::Null;
         }
         let host = self.scene.operator;
-        let curl = "curl -sS -m 5 --noproxy '*' --cacert /etc/tamada/ca.crt";
+        let tls = "--cacert /etc/tamada/ca.crt --cert /etc/tamada/host.crt --key /etc/tamada/host.key";
+        let curl = format!("curl -sS -m 5 --noproxy '*' {tls}");
         let get = format!("{curl} https://{}:8008/tamada/upgrade", self.hosts.cluster.testbed.address(host));
         serde_json::from_str(&self.until("the upgrade key is read", || self.hosts.run(host, &get))).unwrap_or_default()
     }
