@@ -306,6 +306,7 @@ codes! {
     CertificateUnreadable "certificate-unreadable" doctor(Lasting),
     CaDiffers "ca-differs" doctor(Settled),
     RestApiOpen "rest-api-open" doctor(Lasting),
+    RestApiPublic "rest-api-public" doctor(Lasting),
     RaftPasswordWeak "raft-password-weak" doctor(Unnamed),
     RestrictedFinding "restricted-finding" doctor(Lasting),
     SecretsKeyWrong "secrets-key-wrong" doctor(Lasting),
