@@ -146,6 +146,7 @@ impl Collector {
                     Some(exposure::restricted(
                         &layers,
                         report,
+                        &self.postgres.hba().subnets(),
                         hba_rules,
                         bypasses,
                         trials,

@@ -405,6 +405,9 @@ pub struct HbaSource {
     pub depends_on_role: bool,
     /// The users of `postgresql.authentication`.
     pub own_users: Vec<String>,
+    /// The host's subnets that `samenet` admits, and `{subnets}` does not. `None` from an agent that lacks that address.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub other_subnets: Option<Vec<String>>,
 }
 
 /// What the member found when it tried what a failover needs.

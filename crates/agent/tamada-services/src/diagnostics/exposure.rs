@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 use tamada_config::Layers;
 use tamada_model::{Document, RaftConfig, Report, RestApiConfig, VerifyClient};
+use tamada_pg_client::hba::subnets::HostSubnets;
 use tamada_wire::diagnostics::{Diagnostics, HbaRule, HbaRules, HbaSource, Restricted, Trials};
 use tamada_wire::hba::RouterBypass;
 
@@ -16,6 +17,7 @@ const PASSWORDS_IN_THE_MANUAL: [&str; 2] = ["replace this secret", "a-long-rando
 pub fn restricted(
     layers: &Layers,
     report: &Report,
+    subnets: &HostSubnets,
     hba_rules: Result<Vec<HbaRule>, String>,
     router_bypasses: Vec<RouterBypass>,
     trials: Trials,
@@ -32,12 +34,12 @@ pub fn restricted(
         hba_rules: Some(HbaRules(hba_rules)),
         router_bypasses: Some(router_bypasses),
         rejected_reload,
-        hba_source: Some(hba_source(layers, report)),
+        hba_source: Some(hba_source(layers, report, subnets)),
         trials: Some(trials),
     }
 }
 
-fn hba_source(layers: &Layers, report: &Report) -> HbaSource {
+fn hba_source(layers: &Layers, report: &Report, subnets: &HostSubnets) -> HbaSource {
     let config = &layers.checked.postgres;
     let (local, dynamic) = (hba_lines(layers.local.document()), hba_lines(&layers.dynamic));
     let of_role = |role: &str| config.role_pg_hba.get(role).or(config.pg_hba.as_ref());
@@ -48,6 +50,7 @@ fn hba_source(layers: &Layers, report: &Report) -> HbaSource {
         hides_dynamic: local.zip(dynamic).is_some_and(|(local, dynamic)| !dynamic.is_subset(&local)),
         depends_on_role: of_role("replica") != of_role(leader_role),
         own_users: users.filter_map(|user| user.username.clone()).collect(),
+        other_subnets: Some(subnets.others.iter().map(ToString::to_string).collect()),
     }
 }
 
