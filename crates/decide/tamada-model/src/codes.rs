@@ -311,6 +311,7 @@ codes! {
     RestrictedFinding "restricted-finding" doctor(Lasting),
     SecretsKeyWrong "secrets-key-wrong" doctor(Lasting),
     SecretsNotApplied "secrets-not-applied" doctor(Lasting),
+    HbaAdmitsOtherNetwork "hba-admits-other-network" doctor(Unnamed),
     RouterTrusted "router-trusted" doctor(Unnamed),
     RouterBypassesReject "router-bypasses-reject" doctor(Unnamed),
     RouterWidensRule "router-widens-rule" doctor(Note),
