@@ -18,6 +18,7 @@ mod rebuilds;
 mod servers;
 mod statistics;
 mod trial;
+mod unique_indexes;
 
 use std::sync::OnceLock;
 

@@ -15,7 +15,7 @@ use crate::session_settings::AS_CLIENT;
 const LIMITS: &str = " -c statement_timeout=10min";
 /// Backs up the `statement_timeout`, which a foreign server can defeat.
 const TIMEOUT: Duration = Duration::from_secs(660);
-const UTF8: &str = "SELECT set_config('client_encoding', 'UTF8', false) \
+pub(super) const UTF8: &str = "SELECT set_config('client_encoding', 'UTF8', false) \
     WHERE getdatabaseencoding() NOT IN ('SQL_ASCII', 'MULE_INTERNAL')";
 /// An extension is older than those that depend on it.
 const OUTDATED: &str = "SELECT quote_ident(extname), extversion, default_version FROM pg_extension e \
@@ -25,7 +25,8 @@ impl Step<'_> {
     pub(super) async fn finish(&self, plan: UpgradePlan) -> Result<UpgradeCheck, PgError> {
         let extensions =
             if plan.options.update_extensions { FollowUp::ExtensionUpdates } else { FollowUp::OldExtensions };
-        let steps = [FollowUp::Statistics, extensions, FollowUp::Rebuilds];
+        // Some tables refuse writes until the rebuilds are done.
+        let steps = [FollowUp::Rebuilds, FollowUp::Statistics, extensions];
         tokio::select! {
             follow_ups = self.follow_up(&steps, true) => Ok(UpgradeCheck { follow_ups, ..UpgradeCheck::default() }),
             () = self.cancel.cancelled() => Err(PgError::Cancelled),

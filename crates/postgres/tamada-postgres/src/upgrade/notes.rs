@@ -11,7 +11,7 @@ use std::{fs, io};
 use serde::{Deserialize, Serialize};
 
 use super::rebuilds::Stale;
-use super::{Step, refused};
+use super::{Step, refused, unique_indexes};
 use crate::PgError;
 
 pub(super) const FILE: &str = "pg_stat/tamada.upgrade.json";
@@ -42,6 +42,7 @@ impl Step<'_> {
         let mut notes = self.inherited_suspects().await?;
         for database in databases {
             let client = &mut self.session(Some(database)).await?;
+            unique_indexes::require_none_disabled(client, database).await?;
             let analyzed = client.query_rows(ANALYZED_BY_HAND).await?.into_iter().filter_map(|row| row.number(0));
             notes.analyzed.insert(database.clone(), analyzed.collect());
             notes.add_text_search(client, database, to).await?;

@@ -10,7 +10,8 @@ use tamada_process::child::Output;
 
 use super::directories::create_private;
 use super::marker::Marker;
-use super::programs::{PORT, quote};
+use super::programs::{PORT, listed, quote};
+use super::rebuilds::sentences;
 use super::servers::PrivateServer;
 use super::{Step, refused};
 use crate::PgError;
@@ -113,14 +114,14 @@ impl Step<'_> {
             notes.add_warnings(&output.stdout);
             Ok(notes)
         };
-        let (mut notes, mut stale) = (self.files.run(read).await?, Vec::new());
+        let (mut notes, mut stale, mut disabled) = (self.files.run(read).await?, Vec::new(), Vec::new());
         // The server's own warnings, as of a collation's version, pass through `pg_upgrade`'s standard error.
         let has_suspects = marker.to >= PgMajor::of(15) && !(notes.suspects.is_empty() && output.stderr.is_empty());
         if has_suspects || marker.has_poolers {
             let server = PrivateServer { step: *self, marker, major: marker.to, directory: new };
             server.start().await?;
             if has_suspects {
-                stale = notes.record_stale(&server).await?;
+                (stale, disabled) = notes.record_stale(&server).await?;
             }
             if marker.has_poolers {
                 self.restore_pooler_lookup(&server).await?;
@@ -128,7 +129,10 @@ impl Step<'_> {
             server.stop().await?;
         }
         self.save_notes(&notes, new).await?;
-        Ok(notes.describe(&stale))
+        let disabled = listed(disabled).map(|indexes| {
+            format!("the agent rebuilds these unique indexes first, and their tables take no writes until then: {indexes}.")
+        });
+        Ok(sentences(disabled, notes.describe(&stale)))
     }
 
     /// `pg_upgrade` leaves the poolers' function behind. It is created before the standbys get the new catalogs, so

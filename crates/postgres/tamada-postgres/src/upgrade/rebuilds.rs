@@ -10,10 +10,10 @@ use serde::{Deserialize, Serialize};
 use tamada_model::PgMajor;
 use tamada_pg_client::{Client, Target};
 
-use super::Step;
 use super::notes::{FILE, Notes};
 use super::programs::{listed, quote};
 use super::servers::PrivateServer;
+use super::{Step, unique_indexes};
 use crate::PgError;
 use crate::connect::connect;
 
@@ -22,7 +22,7 @@ const TEXT_SEARCH: &str = "SELECT indexrelid FROM pg_index, pg_database d, pg_op
     WHERE datname = current_database() AND to_jsonb(d) ->> 'datlocprovider' <> 'c' \
     AND o.oid = ANY (indclass) AND opcname ~ '^(tsvector|gin_trgm|gist_trgm)_ops$'";
 const TEXT_SEARCH_CAUSE: &str = "From version 18, full-text search and pg_trgm use the database's locale provider.";
-const OTHER_COLLATION: &str = "datcollversion <> pg_database_collation_actual_version(oid)";
+pub(super) const OTHER_COLLATION: &str = "datcollversion <> pg_database_collation_actual_version(oid)";
 const NEXT_XID: &str = "pg_snapshot_xmax(pg_current_snapshot())::text::int8";
 const COLLATION_CAUSE: &str = "The new version has another version of a database's collation.";
 
@@ -54,11 +54,19 @@ impl Stale {
     }
 }
 
+pub(super) fn oid_array(oids: &BTreeSet<u32>) -> String {
+    format!("'{{{}}}'::oid[]", oids.iter().map(u32::to_string).collect::<Vec<_>>().join(","))
+}
+
+pub(super) fn sentences(first: Option<String>, second: Option<String>) -> Option<String> {
+    first.into_iter().chain(second).reduce(|first, second| format!("{first} {second}"))
+}
+
 /// The objects in the session's database that depend on these relations' expressions, or on an outdated collation.
 async fn objects(client: &mut Client, database: u32, relations: &BTreeSet<u32>) -> Result<Vec<Stale>, PgError> {
-    let oids = relations.iter().map(u32::to_string).collect::<Vec<_>>().join(",");
+    let oids = oid_array(relations);
     let sql = format!(
-        "WITH listed(id) AS (SELECT unnest('{{{oids}}}'::oid[])) \
+        "WITH listed(id) AS (SELECT unnest({oids})) \
         SELECT id, 'relation ' || id, relfilenode::text, reltablespace, \
             CASE relkind WHEN 'i' THEN 'REINDEX INDEX CONCURRENTLY ' ELSE 'REFRESH MATERIALIZED VIEW ' END || id::regclass, \
             id::regclass::text, CASE relkind WHEN 'm' THEN {NEXT_XID} END \
@@ -127,22 +135,30 @@ impl Notes {
         has_found
     }
 
-    /// Records the suspects' rows in the upgraded catalogs. Returns them with the names of their databases.
-    pub(super) async fn record_stale(&mut self, server: &PrivateServer<'_>) -> Result<Vec<(String, Stale)>, PgError> {
+    /// Disables the unique indexes among the suspects, and records the others' rows in the upgraded catalogs. Returns
+    /// those rows with the names of their databases, and the disabled indexes.
+    pub(super) async fn record_stale(
+        &mut self,
+        server: &PrivateServer<'_>,
+    ) -> Result<(Vec<(String, Stale)>, Vec<String>), PgError> {
         let sql = format!("SELECT oid, datname, {OTHER_COLLATION} FROM pg_database WHERE datallowconn ORDER BY 2");
-        let mut found = Vec::new();
+        let (mut found, mut disabled) = (Vec::new(), Vec::new());
         for row in connect(&server.target()).await?.query_rows(&sql).await? {
             let (name, has_other_collation) = (row.text(1), row.boolean(2));
-            let relations = self.suspects.get(&name).cloned().unwrap_or_default();
+            let mut relations = self.suspects.get(&name).cloned().unwrap_or_default();
             self.causes.extend(has_other_collation.then(|| COLLATION_CAUSE.to_owned()));
             if has_other_collation || !relations.is_empty() {
                 let client = &mut connect(&Target { database: name.clone(), ..server.target() }).await?;
+                for (oid, index) in unique_indexes::disable(client, &relations).await? {
+                    relations.remove(&oid);
+                    disabled.push(format!("{index} in the database {name}"));
+                }
                 let stale = objects(client, row.number(0).unwrap_or_default(), &relations).await?;
                 found.extend(stale.into_iter().map(|stale| (name.clone(), stale)));
             }
         }
         self.stale = found.iter().map(|(_, stale)| stale.clone()).collect();
-        Ok(found)
+        Ok((found, disabled))
     }
 
     /// What the operator has to do about these objects and the other warnings; `None` if nothing.
@@ -154,14 +170,16 @@ impl Notes {
         });
         let others = listed(self.warnings.iter().cloned())
             .map(|warnings| format!("{warnings} When that is cured, delete {FILE} on every member."));
-        rebuild.into_iter().chain(others).reduce(|first, second| format!("{first} {second}"))
+        sentences(rebuild, others)
     }
 }
 
 impl Step<'_> {
+    /// Rebuilds the unique indexes, and returns what is left to the operator.
     pub(super) async fn pending_rebuilds(&self) -> Result<Option<String>, PgError> {
         let notes = self.load_notes(&self.files.data_dir()).await?;
-        Ok(notes.describe(&self.still_stale(&notes).await?))
+        let failed = if notes.causes.is_empty() { None } else { self.rebuild_unique_indexes().await? };
+        Ok(sentences(failed, notes.describe(&self.still_stale(&notes).await?)))
     }
 
     /// Another upgrade does not cure what the last one has left.

@@ -291,7 +291,7 @@ const TROUBLES: &str = r"CREATE FUNCTION fails(n int) RETURNS int IMMUTABLE LANG
         AS 'BEGIN RETURN n / (current_setting(''server_version_num'')::int < 180000)::int; END';
     CREATE TABLE broken WITH (autovacuum_enabled = off) AS TABLE t; CREATE INDEX ON broken (fails(n));
     CREATE TABLE people (name text CONSTRAINT named CHECK (lower(name) <> ''), n int CHECK (n > 0));
-    CREATE UNIQUE INDEX people_name ON people (lower(name)); INSERT INTO people VALUES (U&'\A7CB', 1);
+    CREATE INDEX people_name ON people (lower(name)); INSERT INTO people VALUES (U&'\A7CB', 1);
     CREATE EXTENSION pg_trgm; CREATE INDEX trigrams ON people USING gin (name gin_trgm_ops);
     CREATE STATISTICS pairs ON name, n FROM people;
     CREATE MATERIALIZED VIEW lowered AS SELECT lower(name) FROM people;
@@ -311,9 +311,7 @@ const TROUBLES: &str = r"CREATE FUNCTION fails(n int) RETURNS int IMMUTABLE LANG
 async fn what_an_upgrade_leaves_to_do_is_reported_until_it_is_done() {
     let (plan, steps) = (plan(17), [FollowUp::Statistics, FollowUp::ExtensionUpdates, FollowUp::Rebuilds]);
     let builtin = |config: &mut PostgresConfig, _: &Path| {
-        let options =
-            [json!({"encoding": "UTF8"}), json!({"locale-provider": "builtin"}), json!({"builtin-locale": "C.UTF-8"})];
-        config.bootstrap.initdb.as_array_mut().unwrap().extend(options);
+        builtin_locale(config);
         config.parameters.insert("output_plugin_libraries".into(), "old_plugin".into());
     };
     let Some(a) = Box::pin(leader(plan, builtin)).await else { return };
@@ -370,6 +368,66 @@ async fn what_an_upgrade_leaves_to_do_is_reported_until_it_is_done() {
     b.sql("DELETE FROM pg_statistic WHERE starelid = 't'::regclass").await;
     b.postgres.repeat_follow_ups(&steps).await;
     assert_eq!(b.sql("SELECT attname FROM pg_stats WHERE tablename = 't'").await.as_deref(), Some("n"));
+}
+
+/// Unicode 16 makes U+0264 the lower case of U+A7CB, so `twins` then has a duplicate. The event trigger would write to a
+/// file of the old version.
+const UNIQUE: &str = r"CREATE TABLE users (name text); CREATE UNIQUE INDEX users_name ON users (lower(name));
+    INSERT INTO users VALUES (U&'\A7CB');
+    CREATE TABLE twins (name text); CREATE UNIQUE INDEX twins_name ON twins (lower(name));
+    INSERT INTO twins VALUES (U&'\A7CB'), (U&'\0264');
+    CREATE TABLE tags (name text PRIMARY KEY);
+    UPDATE pg_database SET datcollversion = '0' WHERE datname = current_database();
+    CREATE TABLE audit (); CREATE FUNCTION audit() RETURNS event_trigger LANGUAGE plpgsql
+        AS 'BEGIN INSERT INTO public.audit DEFAULT VALUES; END';
+    CREATE EVENT TRIGGER audit ON ddl_command_start WHEN TAG IN ('ALTER TABLE') EXECUTE FUNCTION audit()";
+
+fn builtin_locale(config: &mut PostgresConfig) {
+    let options =
+        [json!({"encoding": "UTF8"}), json!({"locale-provider": "builtin"}), json!({"builtin-locale": "C.UTF-8"})];
+    config.bootstrap.initdb.as_array_mut().unwrap().extend(options);
+}
+
+/// The former standby leads, as after the loss of the leader in the middle of the upgrade.
+#[tokio::test]
+#[ignore = "make test-all"]
+async fn a_stale_unique_index_neither_misses_a_row_nor_admits_a_duplicate() {
+    let plan = plan(17);
+    let Some(a) = Box::pin(leader(plan, |config, _| builtin_locale(config))).await else { return };
+    a.sql(UNIQUE).await;
+    let mut b = Box::pin(standby(&a, "b")).await;
+    let warnings = Box::pin(build(&a, &b, plan)).await.concat();
+    assert!(warnings.contains("no writes until then: public.users_name in the database postgres"), "{warnings}");
+    job(&b, UpgradeJob::Exchange).await;
+    lead(&b).await;
+    let client = b.connect().await;
+    let insert = async |table: &str| {
+        let result = client.simple_query(&format!(r"INSERT INTO {table} VALUES (U&'\0264')")).await;
+        result.err().map(|error| error.code().unwrap().code().to_owned())
+    };
+    let count = |table| format!(r"SET enable_seqscan = off; SELECT count(*) FROM {table} WHERE lower(name) = U&'\0264'");
+    let (refused, duplicate) = (Some("23514".to_owned()), Some("23505".to_owned()));
+    assert_eq!((insert("users").await, insert("tags").await), (refused.clone(), refused.clone()));
+    assert_eq!(b.sql(&count("users")).await.as_deref(), Some("1"));
+    b.sql("INSERT INTO t VALUES (0)").await;
+
+    let left = task(&b, UpgradeTask::Finish { plan }).await.unwrap().follow_ups;
+    assert!(left[&FollowUp::Rebuilds].contains("index: public.twins in the database postgres: "), "{left:?}");
+    assert_eq!((insert("users").await, insert("tags").await), (duplicate.clone(), None));
+    assert_eq!((insert("twins").await, b.sql(&count("twins")).await.as_deref()), (refused, Some("2")));
+
+    b.sql(r"DELETE FROM twins WHERE name = U&'\0264'; ALTER DATABASE postgres REFRESH COLLATION VERSION").await;
+    b.postgres = b.restarted_agent().await;
+    assert_eq!(b.postgres.repeat_follow_ups(&[FollowUp::Rebuilds]).await, FollowUps::new());
+    assert_eq!((insert("twins").await, b.sql(&count("twins")).await.as_deref()), (duplicate, Some("1")));
+    let traces = "SELECT (SELECT count(*) FROM audit) + count(*) FROM pg_index WHERE NOT indisvalid";
+    assert_eq!(b.sql(traces).await.as_deref(), Some("0"));
+
+    // The way back has its indexes.
+    job(&a, UpgradeJob::Undo).await;
+    lead(&a).await;
+    assert_eq!(a.sql(&count("twins")).await.as_deref(), Some("1"));
+    a.sql("INSERT INTO users VALUES ('a')").await;
 }
 
 const CRASH: &str = "CREATE FUNCTION crash() RETURNS int LANGUAGE plpgsql
