@@ -120,8 +120,11 @@ impl Commands<'_> {
             offers.push((None, action("Reload its configuration", self.line("reload", &[name]))));
         }
         if member.responds && has_leader && !member.is_leader {
-            let reinit = action("Delete its data and clone it again", self.line("reinit", &[name]));
-            offers.push((Some(Action::Reinit), reinit));
+            let label = match tamada_diagnose::host_hint::reinit_may_discard(keys, &name.into()) {
+                true => "Discard any commits that only it has, and clone it again",
+                false => "Delete its data and clone it again",
+            };
+            offers.push((Some(Action::Reinit), action(label, self.line("reinit", &[name]))));
         }
         let remove = action("Remove it from the cluster", self.line("member remove", &[name]));
         offers.push((Some(Action::RemoveMember), remove));

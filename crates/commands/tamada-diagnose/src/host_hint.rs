@@ -1,11 +1,16 @@
-//! The next step for a host that does not answer, and for one whose voter has failed.
+//! The next step for a host that does not answer or whose voter has failed, and the commits that a step would discard.
 
-use tamada_model::{Action, Cluster, shell_word};
+use tamada_model::{Action, Cluster, DataState, HistoryEntry, Loss, Lsn, MemberName, shell_word};
 
+use crate::promotion::time_of;
 use crate::store::Outage;
 
 pub(crate) const NO_PRIMARY: &str = "/usr/share/doc/tamada/manual/troubleshoot/no-primary.md";
 const REPLACE: &str = "\"Replace a dead host\" in /usr/share/doc/tamada/manual/operate/day-two.md";
+const LOST_COMMITS: &str =
+    "\"Find out what was lost\" in /usr/share/doc/tamada/manual/operate/switchover-and-failover.md";
+/// How much later than its failover a former leader's key may be found missing.
+const NOTICE_SECONDS: f64 = 60.0;
 
 /// `keys` is `None` if the DCS cannot be read. With the embedded store a host has a vote, so it needs a successor.
 pub fn lost(name: &str, is_embedded: bool, keys: Option<&Cluster>, is_paused: bool) -> String {
@@ -18,7 +23,33 @@ pub fn lost(name: &str, is_embedded: bool, keys: Option<&Cluster>, is_paused: bo
     };
     let is_witness = is_embedded && keys.is_some_and(|keys| !keys.has_member(&name.into()));
     let service = if is_witness { " (on a witness, the service tamada-witness)" } else { "" };
-    format!("start Tamada on {name}{service}, or repair its network. If it is lost for good, {step}")
+    let loss = keys.and_then(|keys| discarded_on_return(keys, &name.into())).map(|fork| {
+        format!("the return of {name} discards any commits that it has after {fork}; to keep them, see {LOST_COMMITS}. Otherwise ")
+    });
+    format!(
+        "{}start Tamada on {name}{service}, or repair its network. If it is lost for good, {step}",
+        loss.unwrap_or_default()
+    )
+}
+
+/// The position of an asynchronous failover whose lost commits this absent member may have. Its rewind would discard them.
+/// If `/history` does not name the former leader, that may be any member that was absent then.
+fn discarded_on_return(keys: &Cluster, name: &MemberName) -> Option<Lsn> {
+    let (_, absent) = keys.lost_members().find(|(lost, _)| *lost == name).filter(|_| !keys.is_unlocked())?;
+    let may_have_commits = |entry: &&HistoryEntry| match &entry.loss {
+        Some(Loss::Potential(loss)) if loss.leader.is_some() => loss.leader.as_ref() == Some(name),
+        Some(Loss::Potential(_) | Loss::Discarded(_)) => {
+            absent.lost_since.zip(time_of(entry)).is_some_and(|(since, at)| since.seconds_from(at) < NOTICE_SECONDS)
+        }
+        Some(Loss::Nothing) | None => false,
+    };
+    let failover = keys.history.as_ref()?.value.iter().find(may_have_commits)?;
+    (!failover.may_lack_synchronous_commits()).then_some(failover.lsn)
+}
+
+/// Whether `reinit` may discard commits that only this member has. The leader has all those of a replica that streams.
+pub fn reinit_may_discard(keys: &Cluster, name: &MemberName) -> bool {
+    keys.member(name).is_some_and(|member| !member.is_streaming()) && keys.data_state(name) != DataState::Absent
 }
 
 /// The agent runs, so a start would not help.
@@ -34,7 +65,7 @@ pub fn failed_voter_without_dcs(name: &str, outage: Option<&Outage>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use tamada_model::{KeyVersion, Versioned};
+    use tamada_model::{KeyVersion, Roster, RosterEntry, Versioned, Wall};
 
     use super::*;
 
@@ -46,6 +77,36 @@ mod tests {
         assert!(lost("w", true, Some(&led), false).contains("tamada-witness"));
         assert!(lost("b", false, Some(&led), false).ends_with("tamadactl member remove b"));
         assert!(lost("b", true, Some(&unlocked), false).ends_with(NO_PRIMARY));
+    }
+
+    #[test]
+    fn the_commits_that_a_return_would_discard_come_first() {
+        let hint = |name: &str, reason: &str| {
+            let history = format!(r#"[[1,7,"r{reason}","2030-01-01T00:00:00+00:00","a"]]"#);
+            let failover = tamada_wire::time::instant("2030-01-01T00:00:00+00:00").unwrap();
+            let lost_after = |(name, seconds): (&str, i64)| {
+                let lost_since = Some(Wall::from_micros(failover.micros() + seconds * 1_000_000));
+                (name.into(), RosterEntry { lost_since, ..RosterEntry::default() })
+            };
+            let roster = Roster { members: [("b", 1), ("c", 3600)].map(lost_after).into(), ..Roster::default() };
+            let version = || KeyVersion::new("1");
+            let keys = Cluster {
+                leader: Some(Versioned { value: "a".into(), version: version() }),
+                history: tamada_wire::keys::parse_history(history.as_bytes())
+                    .map(|value| Versioned { value, version: version() }),
+                roster: Some(Versioned { value: roster, version: version() }),
+                ..Cluster::default()
+            };
+            lost(name, false, Some(&keys), false)
+        };
+        for reason in ["; may have lost what b wrote after 0/7", "; lost 1 transaction, 2 bytes of WAL from 0/7 to 0/9"]
+        {
+            assert!(hint("b", reason).starts_with("the return of b discards any commits that it has after 0/7; "));
+            assert!(hint("c", reason).starts_with("start Tamada"));
+        }
+        for reason in ["", "; lost nothing", "; may lack synchronous commits; may have lost what b wrote after 0/7"] {
+            assert!(hint("b", reason).starts_with("start Tamada"), "{reason}");
+        }
     }
 
     #[test]

@@ -414,3 +414,20 @@ pub struct HistoryEntry {
     pub at: Option<String>,
     pub new_leader: Option<MemberName>,
 }
+
+impl HistoryEntry {
+    /// Patroni's format has no item for it, so it is stored at the end of the reason, which older releases preserve.
+    const MARK: &str = "; may lack synchronous commits";
+
+    /// Whether this promotion may have lost commits that a synchronous cluster had acknowledged.
+    pub fn may_lack_synchronous_commits(&self) -> bool {
+        self.reason.ends_with(Self::MARK)
+    }
+
+    /// Records that, unless the promotion has ended a recovery, with which the operator gives up all later commits.
+    pub fn mark_as_lacking_synchronous_commits(&mut self) {
+        if !self.may_lack_synchronous_commits() && crate::Recovered::split(&self.reason).1.is_none() {
+            self.reason.push_str(Self::MARK);
+        }
+    }
+}

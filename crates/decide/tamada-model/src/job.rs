@@ -63,11 +63,12 @@ pub enum OldData {
     SetAside,
 }
 
-/// The commits that no failover has given up, and that a rewind therefore must not discard.
+/// The commits that a rewind must not discard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum KeptCommits {
     None,
-    /// Those on a timeline that the source has never been on, as after a promotion by hand.
+    /// All that the source lacks, as after a promotion by hand, or a failover that a synchronous standby has not won. At
+    /// the end of one of the source's timelines, those in the backup repository do not count.
     OnOwnTimeline,
     /// Those of a primary that was started again past the fork, if they are later than this failover.
     AfterFailover(crate::Wall),

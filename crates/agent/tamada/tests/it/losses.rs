@@ -1,5 +1,7 @@
 //! Recovery after the loss of a primary, its host, an agent or the DCS.
 
+mod acknowledged;
+
 use rustix::process::Signal;
 
 use crate::cluster::{TestCluster, wait};

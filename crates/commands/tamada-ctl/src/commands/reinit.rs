@@ -5,6 +5,7 @@ mod wait;
 
 use serde_json::json;
 use tamada_api::routes;
+use tamada_diagnose::host_hint::reinit_may_discard;
 use tamada_model::{Member, MemberName};
 
 use crate::cli::{Args, FORCE, FROM_LEADER, MEMBERS, WAIT};
@@ -25,6 +26,14 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     if chosen.is_empty() {
         ctx.fail_if_strict("Nothing was changed, because no member was named");
     } else {
+        if !args.flag(FORCE) && !ctx.is_patronictl() {
+            let diverged = chosen.iter().filter(|name| reinit_may_discard(&clusters.of(name).cluster, name));
+            ctx.console.print_warnings(diverged.map(|name| {
+                format!(
+                    "this discards any commits that only {name} has. It does not stream, so the leader may lack some"
+                )
+            }));
+        }
         let question = format!("Are you sure you want to reinitialize members {}?", join_names(&chosen));
         selection::confirm(ctx, args, &question, "Aborted reinitialize").await?;
     }

@@ -6,7 +6,7 @@
 //!
 //! Four kinds are intact and may hold the only copy of a commit, so they are set aside: data of a major version that the
 //! cluster has left, data that cannot be rewound because its timeline has other WAL than the leader's, data with commits
-//! that no failover has given up, and a former primary's whose WAL cannot be compared any more. Other diverged data stays.
+//! that a rewind must not discard, and a former primary's whose WAL cannot be compared any more. Other diverged data stays.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use tamada_model::{
 };
 
 use crate::rules::divergence::follow_check::detached_findings;
-use crate::rules::divergence::rewind::{is_beyond_rewind, with_findings};
+use crate::rules::divergence::rewind::{is_beyond_rewind, with_findings, would_remove_acknowledged};
 use crate::rules::divergence::{DivergenceResult, classify_in_cluster, collision_beyond_rewind};
 use crate::rules::{data, pitr, upstream};
 use crate::types::decision::{Decision, Fact, Reason, Step, Unusable};
@@ -68,6 +68,9 @@ fn unusable(view: &View<'_>) -> Option<Unusable> {
     if rewind == Rewind::Failed && view.state.divergence.holds_kept_commits {
         return view.state.divergence.retry_at.is_none().then_some(Unusable::KeptCommits);
     }
+    if view.cluster().is_some_and(|cluster| would_remove_acknowledged(view, cluster)) {
+        return Some(Unusable::KeptCommits);
+    }
     // In a standby cluster, it may be the leader whose history is not the source's.
     if let Some(timeline) = collision_beyond_rewind(view).filter(|_| view.settings.standby_cluster.is_none()) {
         return Some(Unusable::TimelineIdCollision(timeline));
@@ -103,7 +106,8 @@ fn replace(view: &View<'_>, cluster: &Cluster, unusable: Unusable) -> Result<Ste
     let removes = old_data == OldData::Remove;
     // With a point-in-time recovery, the operator has agreed to replace all older data.
     let predates_pitr = removes && pitr::predated(view).is_some();
-    if !view.settings.auto_reinitialize && !predates_pitr {
+    // Kept commits are set aside in place of a rewind or a removal that the configuration allows.
+    if !view.settings.auto_reinitialize && !predates_pitr && unusable != Unusable::KeptCommits {
         return Err(Hold::SettingOff);
     }
     if view.settings.pause {

@@ -107,7 +107,9 @@ fn restart(view: &View<'_>, conditions: &RestartConditions, busy: Option<&str>) 
             Some("its data is another cluster's")
         }
         () if would_become_a_primary(view) => Some("it would start as primary without the leader lock"),
-        () if is_kept_down(view) => Some("its data has diverged from the leader; reinitialize this member"),
+        () if is_kept_down(view) => Some(
+            "its data has diverged from the leader; to discard the commits that only it has, reinitialize this member",
+        ),
         () => None,
     };
     if let Some(because) = refused {

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use tamada_model::{Cluster, RemoteMember, Role, Timeline};
 
+use crate::rules::divergence::DISCARD;
 use crate::rules::divergence::rewind::with_findings;
 use crate::rules::restart::ScheduledRestartStep;
 use crate::rules::{history, restart};
@@ -96,7 +97,7 @@ fn leader_reason(view: &View<'_>, source: &RemoteMember, reason: Reason) -> Reas
         }
         Reason::RewindFailed { .. } => {
             let reason = format!(
-                "this standby leader has diverged from {source}, and pg_rewind failed; switch over, then reinitialize this member"
+                "this standby leader has diverged from {source}, and pg_rewind failed; switch over, and then, {DISCARD}"
             );
             Reason::InStandbyCluster(InStandbyCluster::LeaderMayHaveDiverged { source, reason })
         }

@@ -3,11 +3,12 @@
 //! That WAL was written here and never reached the new leader. After an asynchronous failover it may hold acknowledged
 //! commits, and this is the only record of the loss.
 
-use tamada_model::{Discarded, KeptCommits, Lineage, WalPoint};
+use tamada_model::{Discarded, KeptCommits, Lineage, Lsn, TimelineSpan, WalPoint};
 use tamada_os::clock::Deadline;
 
 use super::Histories;
 use crate::local_wal::{CONTROL_TIMEOUT, waldump};
+use crate::pgbackrest::PgBackRest;
 
 impl Histories {
     /// Call this before the data is rewound or replaced. `history` is that of the source server. `None` if nothing is
@@ -24,7 +25,7 @@ impl Histories {
     }
 
     /// Whether a rewind from a server with this history would discard `kept` commits.
-    pub(crate) async fn holds(&self, kept: KeptCommits, history: &Lineage) -> bool {
+    pub(crate) async fn holds(&self, kept: KeptCommits, history: &Lineage, repository: &PgBackRest) -> bool {
         let local = async {
             let end = self.end_of_data(Deadline::after(CONTROL_TIMEOUT)).await?;
             let own = self.local_history(end.timeline).await?;
@@ -34,8 +35,9 @@ impl Histories {
             KeptCommits::None => false,
             // WAL that cannot be read may hold commits, and so may an earlier timeline that the source lacks too.
             KeptCommits::OnOwnTimeline => match local.await {
-                Some((_, last, shared)) if last.fork.is_some_and(|fork| fork.timeline == shared.timeline) => {
-                    waldump::commits(&self.wal, last.timeline, last.start()).await != Some(0)
+                Some((_, last, shared)) if last.start() <= shared.lsn => {
+                    waldump::commits(&self.wal, last.timeline, shared.lsn).await != Some(0)
+                        && !(last.timeline == shared.timeline && self.are_archived(last, shared.lsn, repository).await)
                 }
                 Some(_) | None => true,
             },
@@ -48,6 +50,14 @@ impl Histories {
                 tokio::time::timeout(waldump::SCAN_TIMEOUT, search).await.map_or(true, |commit| commit > Some(failover))
             }
         }
+    }
+
+    /// Whether the repository can restore every local commit after `fork`. A record that begins in the archived WAL and
+    /// ends after it may be a commit.
+    async fn are_archived(&self, own: TimelineSpan, fork: Lsn, repository: &PgBackRest) -> bool {
+        let Ok(Some(end)) = repository.end_of_restorable_wal(own, fork).await else { return false };
+        waldump::first_record(&self.wal, own.timeline, end).await.is_some()
+            && waldump::commits(&self.wal, own.timeline, end).await == Some(0)
     }
 
     pub(crate) fn report_discarded_wal(&self, discarded: Option<Discarded>) {

@@ -137,7 +137,8 @@ fn has_wal(data_dir: &Path, timeline: Timeline) -> io::Result<bool> {
     let found = wal::has_timeline(timeline, data_dir)?;
     if found {
         tracing::warn!(
-            "pg_wal has WAL of timeline {timeline}, which does not follow the local timeline: reinitialize this member"
+            "pg_wal has WAL of timeline {timeline}, which does not follow the local timeline; to discard any commits in it, \
+             reinitialize this member"
         );
     }
     Ok(found)

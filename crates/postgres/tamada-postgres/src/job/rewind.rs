@@ -113,7 +113,8 @@ impl Postgres {
                 return Ok(JobEnd::Failed(why.to_owned()));
             }
         }
-        if handle.cancel.unless_cancelled(async { Ok(self.0.histories.holds(kept, &history).await) }).await? {
+        let holds = Box::pin(self.0.histories.holds(kept, &history, self.pgbackrest()));
+        if handle.cancel.unless_cancelled(async { Ok(holds.await) }).await? {
             return Ok(JobEnd::HoldsKeptCommits);
         }
         self.rewind_stopped(&from, upstream, history, handle).await
@@ -470,7 +471,7 @@ fn lack_of_space(data_dir: &Path) -> Option<String> {
     [data_dir.to_owned(), data_dir.join("pg_wal")].iter().find_map(|directory| {
         let free = storage::free_bytes(directory).map(|bytes| bytes >> 20).filter(|free| *free < MIN_FREE_MB)?;
         Some(format!(
-            "{} has {free} MB free; free at least {MIN_FREE_MB} MB, or reinitialize this member",
+            "{} has {free} MB free; free at least {MIN_FREE_MB} MB; or, to discard the commits that only it has, reinitialize this member",
             directory.display()
         ))
     })

@@ -41,7 +41,7 @@ fn or_warn<T: Default>(checked: Result<T, Undecided>) -> T {
     checked.unwrap_or_else(|cause| {
         tracing::warn!(
             "cannot check that PostgreSQL has WAL of the timeline that it follows: {cause}; the promotion continues. \
-             If the other members cannot follow afterwards, reinitialize them"
+             If the other members cannot follow afterwards, discard the commits that only they have: reinitialize them"
         );
         T::default()
     })

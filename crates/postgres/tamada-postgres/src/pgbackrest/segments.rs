@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tamada_backup::{Catalog, WalRun};
-use tamada_model::{Lineage, Lsn, Timeline, WalBytes};
+use tamada_model::{Lineage, Lsn, Timeline, TimelineSpan, WalBytes};
 use tamada_os::clock::Deadline;
 
 use super::tail::scratch_directory;
@@ -46,6 +46,21 @@ impl PgBackRest {
         }
         tracing::info!("{name} counts as archived: the repository's copy differs only after the switch record");
         Ok(true)
+    }
+
+    /// How far past `fork` a backup from before it can be replayed on the local timeline `own`. `None` also if the last
+    /// of those segments is not the local one.
+    pub(crate) async fn end_of_restorable_wal(&self, own: TimelineSpan, fork: Lsn) -> Result<Option<Lsn>, PgError> {
+        let catalog = self.catalog_without_tails().await?;
+        let newest =
+            catalog.own_backups().filter(|backup| backup.stop_lsn <= fork).map(|backup| backup.start_lsn).max();
+        let Some(start) = newest.map(|start| start.max(own.start())) else { return Ok(None) };
+        let covers = |run: &&WalRun| run.timeline == own.timeline && run.start <= start && run.end > fork;
+        let Some(run) = catalog.wal.iter().find(covers) else { return Ok(None) };
+        let last = catalog.segment_size.file_name(own.timeline, Lsn::new(run.end.bytes() - 1));
+        let difference =
+            self.compare_segment(Some(catalog.repo), &self.files.data_dir().join("pg_wal").join(last)).await?;
+        Ok(matches!(difference, Difference::None | Difference::Padding).then_some(run.end))
     }
 
     pub(super) async fn compare_segment(&self, repo: Option<u32>, segment: &Path) -> Result<Difference, PgError> {

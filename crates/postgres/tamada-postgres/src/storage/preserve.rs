@@ -68,7 +68,8 @@ pub(super) fn check_not_shared(data_dir: &Path, directories: &BTreeSet<PathBuf>)
     for server in other_servers::running(data_dir) {
         if let Some(shared) = server.tablespaces.iter().chain(&server.wal_dir).find(|d| directories.contains(*d)) {
             return Err(PgError::Misconfigured(format!(
-                "{shared:?} is also used by the server running in {:?}: stop that server, or reinitialize this member",
+                "{shared:?} is also used by the server running in {:?}: stop that server; or, to discard the commits \
+                 that only this member has, reinitialize it",
                 server.data_dir
             )));
         }

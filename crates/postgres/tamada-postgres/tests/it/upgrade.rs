@@ -405,7 +405,8 @@ async fn a_stale_unique_index_neither_misses_a_row_nor_admits_a_duplicate() {
         let result = client.simple_query(&format!(r"INSERT INTO {table} VALUES (U&'\0264')")).await;
         result.err().map(|error| error.code().unwrap().code().to_owned())
     };
-    let count = |table| format!(r"SET enable_seqscan = off; SELECT count(*) FROM {table} WHERE lower(name) = U&'\0264'");
+    let count =
+        |table| format!(r"SET enable_seqscan = off; SELECT count(*) FROM {table} WHERE lower(name) = U&'\0264'");
     let (refused, duplicate) = (Some("23514".to_owned()), Some("23505".to_owned()));
     assert_eq!((insert("users").await, insert("tags").await), (refused.clone(), refused.clone()));
     assert_eq!(b.sql(&count("users")).await.as_deref(), Some("1"));

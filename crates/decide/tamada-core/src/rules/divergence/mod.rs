@@ -25,6 +25,7 @@
 //! WAL are compared too, on every timeline, and a difference counts as a collision that pg_rewind would miss.
 
 pub mod follow_check;
+mod kept;
 pub mod rewind;
 
 use std::borrow::Cow;
@@ -36,6 +37,9 @@ use tamada_model::{
 
 use crate::types::state::Rewind;
 use crate::types::view::{CompareWith, View};
+
+/// The advice for data that has diverged. It names the loss before the step.
+pub const DISCARD: &str = "to discard the commits that only it has, reinitialize this member";
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum DivergenceResult {
@@ -73,8 +77,7 @@ pub fn classify_in_cluster(view: &View<'_>, facts: &Comparison) -> DivergenceRes
     let facts = with_published(view, facts);
     if let Some(timeline) = lost_evidence(view, &facts) {
         let reason = format!(
-            "timeline {timeline} differed from the leader's, and the WAL that showed it has been recycled; if this persists, reinitialize \
-             this member"
+            "timeline {timeline} differed from the leader's, and the WAL that showed it has been recycled; if this persists, {DISCARD}"
         );
         return DivergenceResult::Undetermined { reason, meanwhile: Meanwhile::DoNotFollow };
     }

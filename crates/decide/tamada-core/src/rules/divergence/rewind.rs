@@ -2,19 +2,19 @@
 //! reinitialization.
 
 use tamada_model::{
-    Cluster, Comparison, Control, ControlState, DataDirInfo, Divergence, HistoryEntry, Job, KeptCommits, Lineage,
-    Member, MemberName, OldData, ReadError, RemoteMember, Role, StaleHistoryFile, Timeline, TimelineFingerprint,
-    Upstream, UpstreamMember,
+    Cluster, Comparison, Control, ControlState, DataDirInfo, Divergence, Job, Member, MemberName, OldData, ReadError,
+    RemoteMember, Role, StaleHistoryFile, Timeline, TimelineFingerprint, Upstream, UpstreamMember,
 };
 
-use crate::rules::{pitr, upstream};
+use crate::rules::{pitr, reclone, upstream};
 use crate::types::decision::{Decision, Fact, Note, Reason, Step};
 use crate::types::state::{Rewind, StateUpdate};
 use crate::types::view::{CompareWith, View};
 
 use super::follow_check::may_have_timeline_collision;
 use super::{
-    DivergenceResult, classify, classify_in_cluster, leader_fingerprint, shares_last_promotion, timelines_collide,
+    DISCARD, DivergenceResult, classify, classify_in_cluster, kept, leader_fingerprint, shares_last_promotion,
+    timelines_collide,
 };
 
 /// The result of the divergence check.
@@ -213,7 +213,7 @@ fn compare_with_leader(view: &View<'_>, cluster: &Cluster) -> DivergenceCheck {
 fn diverged_message(view: &View<'_>, leader: &MemberName) -> String {
     match view.settings.pause {
         true => format!("this member has diverged from {leader}"),
-        false => format!("this member has diverged from {leader}; if this persists, reinitialize this member"),
+        false => format!("this member has diverged from {leader}; if this persists, {DISCARD}"),
     }
 }
 
@@ -276,31 +276,11 @@ pub fn remedy_for_divergence(view: &View<'_>, cluster: &Cluster) -> Remedy {
             start.or_else(|| reinitialize_if_allowed(view, cluster)).into()
         }
         Rewindable::Yes(timeline) => Remedy::Now(start_before_rewind(view).unwrap_or_else(|| {
-            let kept = kept_commits(view, cluster).unwrap_or(KeptCommits::None);
+            let kept = kept::commits(view, cluster);
             let job = Job::Rewind { from: source.at, timeline, source_has_checkpointed: modern, kept };
             Decision::run(job, Reason::Diverged { from: source.name }).into()
         })),
     }
-}
-
-/// The commits for which the data is set aside instead of rewound. A failover gives up what was committed before it,
-/// also on a timeline that its new leader has never received. `None` if the agent may not set data aside.
-fn kept_commits(view: &View<'_>, cluster: &Cluster) -> Option<KeptCommits> {
-    let Divergence::Compared(facts) = view.divergence(CompareWith::Leader)? else { return None };
-    if !view.settings.auto_reinitialize || view.settings.standby_cluster.is_some() || view.has_unfinished_rewind() {
-        return None;
-    }
-    let local = facts.local_history.clone().unwrap_or(Lineage::new([], facts.local_timeline));
-    let leaders = facts.leader_history.clone().unwrap_or(Lineage::new([], facts.leader_timeline));
-    let (ours, theirs) = (facts.local_timeline, facts.leader_timeline);
-    let shared = local.shared_with(&leaders).map_or(ours.min(theirs), |point| point.timeline);
-    if shared < ours && shared == theirs {
-        return Some(KeptCommits::OnOwnTimeline);
-    }
-    // The leadership may have gone back and forth between the two branches, so only the last failover ends this one.
-    let ends_ours = |entry: &&HistoryEntry| shared < ours || entry.timeline == shared.number();
-    let failover = cluster.history.as_ref()?.value.iter().rfind(ends_ours);
-    tamada_model::timestamp::instant(failover?.at.as_deref()?).map(KeptCommits::AfterFailover)
 }
 
 enum Rewindable {
@@ -392,8 +372,30 @@ fn reinitialize_if_allowed(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
     reinitialize(view, cluster).filter(|_| allowed)
 }
 
+/// Whether a `remove_data_directory_on_*` setting would remove commits that a synchronous cluster has acknowledged.
+pub fn would_remove_acknowledged(view: &View<'_>, cluster: &Cluster) -> bool {
+    let Some(Divergence::Compared(facts)) = view.divergence(CompareWith::Leader) else { return false };
+    let has_failed = view.state.divergence.rewind == Rewind::Failed && !has_not_diverged(view);
+    let is_final = has_failed || is_beyond_rewind(view) || !view.postgres().can_rewind && has_diverged(view);
+    let is_removed = view.settings.remove_data_directory_on_rewind_failure && has_failed
+        || view.settings.remove_data_directory_on_diverged_timelines && is_final;
+    is_removed && kept::may_be_acknowledged(view, cluster, facts)
+}
+
 fn reinitialize(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
     let source = upstream::clone_source(view, cluster).filter(|_| !view.has_lock())?;
+    if kept::needs_comparison(view, cluster) {
+        match view.divergence(CompareWith::Leader) {
+            None => {
+                return Some(Step::gather(Fact::Divergence(CompareWith::Leader, reference_server(view, cluster)?.at)));
+            }
+            Some(Divergence::ReadError(_)) => return None,
+            Some(Divergence::Compared(facts)) if kept::may_be_acknowledged(view, cluster, facts) => {
+                return reclone::step(view);
+            }
+            Some(Divergence::Compared(_)) => {}
+        }
+    }
     let job = Job::Reinitialize {
         source,
         then_follow: upstream::wanted(view, cluster),
@@ -414,17 +416,17 @@ pub fn removal_after_failure(view: &View<'_>, cluster: &Cluster) -> Option<Step>
         false => "remove_data_directory_on_diverged_timelines",
     };
     match reinitialize(view, cluster)? {
-        Step::Gather(facts) => Some(Step::Gather(facts)),
-        Step::Decided(decision) => Some(decision.note(Note::warning(format!("{option} is set. removing..."))).into()),
+        Step::Decided(decision) if decision.reason == Reason::DivergedBeyondRewind => {
+            Some(decision.note(Note::warning(format!("{option} is set. removing..."))).into())
+        }
+        step @ (Step::Gather(_) | Step::Decided(_)) => Some(step),
     }
 }
 
 /// A failed rewind is tried again at growing intervals, because an operator may have cured its cause: a missing
 /// privilege, a full disk, or WAL that is now in the archive. In pause a PostgreSQL that it stopped would stay down.
 pub fn retry_after_failure(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
-    let state = &view.state.divergence;
-    let is_given_up = state.holds_kept_commits && !view.settings.auto_reinitialize;
-    if view.settings.pause || !is_given_up && state.retry_at.is_none_or(|at| at > view.now.mono) {
+    if view.settings.pause || view.state.divergence.retry_at.is_none_or(|at| at > view.now.mono) {
         return None;
     }
     match remedy_for_divergence(view, cluster) {

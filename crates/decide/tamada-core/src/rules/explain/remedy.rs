@@ -14,12 +14,23 @@ pub fn catch_up_remedy(view: &View<'_>) -> String {
 
 /// For data that only a new clone can replace.
 pub(super) fn clone_remedy(view: &View<'_>) -> String {
-    by_agent(view).unwrap_or_else(|| reinitialize(view))
+    by_agent(view).unwrap_or_else(|| discard(view))
+}
+
+/// [`reinitialize`] for a member that has diverged.
+pub(super) fn discard(view: &View<'_>) -> String {
+    format!("to discard the commits that only it has, {}", reinitialize(view))
 }
 
 fn by_agent(view: &View<'_>) -> Option<String> {
     let manual = reinitialize(view);
-    let unless = |when: &str| format!("the agent clones this member again {when}; or {manual}");
+    let is_behind = matches!(view.postgres().stuck(), Some(Stuck::WalRemoved { .. } | Stuck::CannotRecover { .. }));
+    let or = if is_behind || view.has_unfinished_rewind() {
+        format!("or {manual}")
+    } else {
+        format!("or, {}", discard(view))
+    };
+    let unless = |when: &str| format!("the agent clones this member again {when}; {or}");
     let Err(hold) = reclone::plan(view)? else { return Some("the agent is about to clone this member again".into()) };
     Some(match hold {
         Hold::SettingOff => return None,
@@ -33,7 +44,7 @@ fn by_agent(view: &View<'_>) -> Option<String> {
         }
         Hold::Deferred(why) => {
             let retry = rough_duration(reclone::SET_ASIDE_RETRY);
-            format!("{why}. The agent tries again every {retry}; or, to discard the data, {manual}")
+            format!("{why}. The agent tries again every {retry}; or, {}", discard(view))
         }
         Hold::MayHoldOnlyCopy => {
             format!(
@@ -55,9 +66,7 @@ fn by_operator(view: &View<'_>) -> String {
         }
         Some(Stuck::WalRemoved { has_archive: false, .. } | Stuck::CannotRecover { .. }) => manual,
         None if view.has_unfinished_rewind() => manual,
-        None if retries => format!(
-            "correct the error of the rewind; the agent keeps trying. Or, to discard the commits that only it has, {manual}"
-        ),
-        Some(Stuck::Diverged { .. }) | None => format!("to discard the commits that only it has, {manual}"),
+        None if retries => format!("correct the error of the rewind; the agent keeps trying. Or, {}", discard(view)),
+        Some(Stuck::Diverged { .. }) | None => discard(view),
     }
 }

@@ -6,11 +6,11 @@ use crate::rules::divergence::collision_beyond_rewind;
 use crate::types::decision::{InStandbyCluster, Reason, RewindResumes, Unusable};
 use crate::types::view::{CompareWith, View};
 
-use super::remedy::clone_remedy;
-use super::{Text, catch_up_remedy, reinitialize, standstill, why};
+use super::remedy::{clone_remedy, discard};
+use super::{Text, catch_up_remedy, standstill, why};
 
 pub(super) fn explain(reason: &Reason, view: &View<'_>) -> Option<Text> {
-    let unless_rewound = || format!("if no pg_rewind follows, {}", reinitialize(view));
+    let unless_rewound = || format!("if no pg_rewind follows, {}", clone_remedy(view));
     Some(match reason {
         Reason::Repointing { leader, to, restart } => why(repointing(leader, to, *restart)),
         Reason::Diverged { from } => {
@@ -52,7 +52,7 @@ pub(super) fn explain(reason: &Reason, view: &View<'_>) -> Option<Text> {
             "{leader} was recovered to {point}, which is before an earlier promotion, so neither PostgreSQL nor \
              pg_rewind sees the divergence; this member has no upstream until it is reinitialized"
         ))
-        .hint(reinitialize(view)),
+        .hint(discard(view)),
         Reason::RewindInterrupted(resumes) => interrupted_rewind(resumes, view),
         Reason::WaitingForLeadersCheckpoint { leader } => {
             why(format!("pg_rewind starts when {leader} has finished its checkpoint after promotion"))
@@ -72,7 +72,7 @@ pub(super) fn explain(reason: &Reason, view: &View<'_>) -> Option<Text> {
     })
 }
 
-const KEPT_COMMITS: &str = "this member has commits that the leader lacks, and that no failover has given up";
+const KEPT_COMMITS: &str = "this member may hold the only copy of acknowledged commits that the leader lacks";
 
 /// No check is conclusive until the leader is a primary. If that takes long, the leader reports why.
 pub(super) fn awaits_promotion(view: &View<'_>) -> bool {
