@@ -13,7 +13,7 @@ use std::fs::File;
 use std::path::Path;
 
 use serde_json::Value;
-use tamada_config::dynamic::{LAST_VALID, Resolved, in_force, review_change, side_effects};
+use tamada_config::dynamic::{LAST_VALID, Resolved, in_force, new_mistakes, review_change, side_effects};
 use tamada_config::yaml;
 use tamada_dcs::WriteResult;
 use tamada_model::{Document, HarmName, MemberName, document};
@@ -133,10 +133,7 @@ async fn require_valid(
 ) -> Result<(), Failure> {
     let dcs = ctx.setup.dcs_config()?.section();
     super::apply::require_none(&side_effects(&in_force(before), &in_force(after)))?;
-    let known = review_change(before, before, dcs).warnings;
-    let mut problems = review_change(before, after, dcs).warnings;
-    problems.retain(|problem| !known.contains(problem));
-    require_no_mistake(&problems)?;
+    require_no_mistake(&new_mistakes(before, after, dcs))?;
     super::apply::require_none(&parameters::warnings(ctx, &named.cluster, before, after).await.unwrap_or_default())?;
     super::apply::try_on_members(ctx, named, after).await
 }
