@@ -22,10 +22,11 @@ const RAFT_PASSWORD: &str = "7f3a9c41d8e2b6057c1e";
 const REST_PASSWORD: &str = "auth: 'admin:sesame', ";
 
 /// The free space of the test's host is not under the test's control, and neither is its version of PostgreSQL.
+/// Most clusters of the tests have no backups.
 static DOCTOR: LazyLock<Vec<&str>> = LazyLock::new(|| {
     let version = Command::new(pg_bin().join("postgres")).arg("--version").output().unwrap().stdout;
     let major = String::from_utf8(version).unwrap().split(' ').find_map(PgVersion::parse).unwrap().major();
-    let mut codes = vec!["disk-space-low", "disk-inodes-low"];
+    let mut codes = vec!["disk-space-low", "disk-inodes-low", "backups-not-configured"];
     codes.extend(major.is_untested().then_some("postgres-untested"));
     ["doctor"].into_iter().chain(codes.into_iter().flat_map(|code| ["--ignore", code])).collect()
 });
@@ -225,7 +226,7 @@ fn settings_name_their_layer_and_a_silent_etcd_is_critical() {
     ] {
         assert!(words.contains(expected), "{expected} is missing from {output}");
     }
-    let output = succeed(&cluster, 0, "edit-config --force -p fsync=on -p work_mem=16mb");
+    let output = succeed(&cluster, 0, "edit-config --force -p fsync=on -p work_mem=16mb --accept unsafe-settings");
     assert!(output.contains("Warning: a overrides postgresql.parameters.fsync in its file"), "{output}");
     wait("the refused value is shown", || {
         succeed(&cluster, 0, "show-config --effective").contains("# Not in force: work_mem: ").then_some(())
