@@ -108,6 +108,12 @@ move_the_pooler() {
   await "the pooler has its own port" has_every_write 6432
 }
 
+# The changelog's step.
+make_the_api_private() {
+  expect db1 'tamadactl doctor' rest-api-public
+  on_control "echo 'private_api: true' >>cluster.yml; $(playbook deploy)"
+}
+
 add_a_member_from_the_old_directory() {
   on_control "sed -i '/db2:/a\\    db3: {ansible_host: 10.0.0.4}' inventory.yml; $(playbook deploy)"
   settle db1 2
@@ -122,7 +128,8 @@ lose_the_leader() {
 
 upgrade_with_ansible() {
   local step
-  for step in fresh_hosts deploy_the_release upgrade_the_members upgrade_the_application_host move_the_pooler \
+  for step in fresh_hosts deploy_the_release upgrade_the_members make_the_api_private \
+    upgrade_the_application_host move_the_pooler \
     add_a_member_from_the_old_directory lose_the_leader; do
     say "[$SECONDS s]   ${step//_/ }"
     "$step"

@@ -128,7 +128,11 @@ const HELP: &[Help] = &[
 ];
 
 pub fn definition() -> Command {
-    let clients = option(CLIENTS, "NETWORK", "A network of applications, for pg_hba.conf; default: the subnets of the hosts' addresses");
+    let clients = option(
+        CLIENTS,
+        "NETWORK",
+        "A network of applications, for pg_hba.conf; default: the subnets of the hosts' addresses",
+    );
     let init = Command::new("init")
         .about("Generate the configuration, secrets and certificates of a new cluster, one directory per host")
         .arg_required_else_help(true)

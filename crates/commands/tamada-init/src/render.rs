@@ -217,6 +217,8 @@ bootstrap:
     retry_timeout: {RETRY_TIMEOUT}
     primary_stall_timeout: 10
     max_timelines_history: 100
+    # Only health checks, metrics and what routers need can be read without the password or a certificate.
+    private_api: true
     # A replication slot is given up before its WAL takes more of a disk than this.
     max_slot_wal_keep_percent: 25
     postgresql:

@@ -84,6 +84,7 @@ fn well_set_up_cluster() -> TestCluster {
     }
     for index in 0..3 {
         edit_file(&cluster, index, pg_bin().to_str().unwrap(), bin_dir.to_str().unwrap());
+        edit_file(&cluster, index, "  dcs:\n", "  dcs:\n    private_api: false\n");
         edit_file(&cluster, index, "password: word", &format!("password: {RAFT_PASSWORD}"));
         edit_file(&cluster, index, "restapi: {", &format!("restapi: {{{REST_PASSWORD}"));
     }

@@ -68,6 +68,14 @@ fn open_the_dashboard(hosts: &Hosts, report_of_init: &str) {
     assert_eq!(status(&format!("{login} {url}")), "200");
     wait("the dashboard has a state", || (status(&format!("{login} {url}/state")) == "200").then_some(()));
     assert_eq!(status(&format!("{login} -X POST {}", url.replace("/ui", "/reload"))), "403");
+    let readers = ["", &login, "--cert /etc/tamada/host.crt --key /etc/tamada/host.key"];
+    let statuses = |path| readers.map(|reader| status(&format!("{reader} {}", url.replace("/ui", path))));
+    for path in ["/config", "/cluster", "/tamada/events", "/tamada/diagnostics"] {
+        assert_eq!(statuses(path), ["401", "200", "200"], "{path}");
+    }
+    for path in ["/health", "/metrics", "/tamada/topology"] {
+        assert_eq!(statuses(path), ["200"; 3], "{path}");
+    }
 }
 
 /// Checks the output that the quick start shows under these headings.

@@ -114,6 +114,9 @@ fn a_cluster_from_init_keeps_its_stanza_and_is_restored_from_its_old_backup() {
         let terms = format!("grep -ohE '\"term\": ?[0-9]+' {repository}/archive/main/*/tamada-*.json | tr -cd 0-9");
         wait("the cluster has claimed its stanza", || (hosts.succeeds(0, &terms) == "1").then_some(()));
         fail_over(&mut hosts);
+        let findings = hosts.run(0, "tamadactl doctor").unwrap_err();
+        assert!(findings.contains("rest-api-public"), "{findings}");
+        hosts.succeeds(0, "tamadactl edit-config --force -s private_api=true");
         hosts.wait_until_healthy(0);
 
         let later_rows = "after the restore point\nafter the upgrade\nafter the failover";

@@ -229,7 +229,18 @@ fn untested_versions(input: &Input<'_>, findings: &mut Findings) {
 }
 
 pub fn access(input: &Input<'_>, findings: &mut Findings) -> String {
-    for (name, restricted) in input.each(findings, restricted) {
+    let members = input.each(findings, restricted);
+    // The setting is for the whole cluster, and a member of an older release would ignore it.
+    if !members.is_empty() && members.iter().all(|(_, restricted)| restricted.api_is_public) {
+        let message = "any client of the REST API can read the configuration, the access rules and the events";
+        let hint = format!(
+            "give the password to your scripts that read more than health checks and metrics, and run: tamadactl \
+             edit-config {} --force -s private_api=true",
+            input.scope
+        );
+        findings.warn(Code::RestApiPublic, message).hint(hint);
+    }
+    for (name, restricted) in members {
         if restricted.rest_is_open {
             let message = format!("any client of the REST API of {name} can change the configuration and run commands");
             let hint = "set restapi.authentication on every member, and send SIGHUP to the agents";

@@ -274,6 +274,14 @@ fn a_resume_is_not_advised_while_a_primary_lacks_the_lock() {
 }
 
 #[test]
+fn a_public_api_is_reported_once_all_members_can_make_it_private() {
+    assert!(findings(|case| case.restricted(0).api_is_public = true).is_empty());
+    let mut case = Case::healthy();
+    (0..NAMES.len()).for_each(|index| case.restricted(index).api_is_public = true);
+    assert!(case.hint(Code::RestApiPublic).ends_with("edit-config main --force -s private_api=true"));
+}
+
+#[test]
 fn a_check_that_lacks_facts_does_not_pass() {
     let passed = |case: &Case| -> Vec<&str> {
         case.outcomes().iter().filter(|outcome| outcome.status == Severity::Ok).map(|outcome| outcome.check).collect()
