@@ -6,6 +6,7 @@
 //! One [`Runner`] supervises every lasting task: as a [`Service`] if it works in rounds, and otherwise by its `spawn`.
 
 pub mod backups;
+pub mod certificates;
 pub mod citus;
 pub mod claim;
 pub mod databases;

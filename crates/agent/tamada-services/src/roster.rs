@@ -64,7 +64,7 @@ impl Service for RosterKeeper {
 pub fn log_voter_hint(directories: impl std::fmt::Display) {
     tracing::warn!(
         "Hint: disable the service; or, to join again, move {directories} away, and install a new configuration from \
-         `tamada init replace` before you start it (by hand: set raft.bootstrap to false, a new raft.join, and the \
-         present nodes in raft.partner_addrs)"
+         `tamada init replace` before you start it (by hand: set raft.bootstrap to false, a new raft.join, a \
+         certificate with a new key, and the present nodes in raft.partner_addrs)"
     );
 }

@@ -9,7 +9,7 @@ use tamada_api::client::Client;
 use tamada_api::metrics::{self, Page};
 use tamada_api::routes::ServiceRequest;
 use tamada_api::server::{
-    AgentHandle, CatalogFuture, CheckFuture, CitusView, DashboardReply, ReplyFuture, VoterProblem,
+    AgentHandle, CatalogFuture, CheckFuture, CitusView, DashboardReply, Fingerprint, ReplyFuture, VoterProblem,
 };
 use tamada_backup::CatalogDepth;
 use tamada_dashboard::Dashboard;
@@ -17,6 +17,7 @@ use tamada_model::{Cluster, Now, Progress, Reply, Report, Request, RestorePlan, 
 use tamada_os::clock;
 use tamada_postgres::Postgres;
 use tamada_services::backups::beside::Beside;
+use tamada_services::certificates::Revoked;
 use tamada_services::diagnostics::{Collector, Inquiry};
 use tamada_services::events::Events;
 use tamada_services::host::HostSampler;
@@ -49,6 +50,7 @@ pub struct ChannelHandle {
     pub host: HostSampler,
     pub vip: VipStatus,
     pub embedded_store: Option<tamada_raft::Client>,
+    pub revoked: Option<Revoked>,
     pub beside: Beside,
     pub citus: Option<tamada_citus::Citus>,
     pub dashboard: Dashboard,
@@ -171,6 +173,10 @@ impl AgentHandle for ChannelHandle {
     fn voter_problem(&self) -> Option<VoterProblem> {
         let store = self.embedded_store.as_ref()?;
         Some(VoterProblem { text: store.local_problem()?, is_of_disk: store.has_disk_problem() })
+    }
+
+    fn is_revoked(&self, certificate: Fingerprint) -> bool {
+        self.revoked.as_ref().is_some_and(|revoked| revoked.contains(certificate))
     }
 
     fn citus(&self) -> Option<CitusView> {

@@ -37,7 +37,8 @@ use tamada_services::subnets::{FIRST_TIMEOUT, SubnetWatch};
 use tamada_services::vip::{self, Vips};
 use tamada_services::watched_hosts::WatchedHosts;
 use tamada_services::{
-    Context, backups, citus, claim, manifest_source, pgbouncer, probe, roster, secrets, slots, staleness, upgrade,
+    Context, backups, certificates, citus, claim, manifest_source, pgbouncer, probe, roster, secrets, slots, staleness,
+    upgrade,
 };
 use tokio::sync::{mpsc, watch};
 
@@ -316,6 +317,8 @@ fn start_services(
         host: context.host.clone(),
         agent_metrics: executor.metrics.clone(),
         embedded_store: embedded.map(EmbeddedNode::client),
+        revoked: embedded
+            .map(|node| certificates::start(context, node, executor.claim.agent(), executor.events.clone())),
         events,
         reports: latest,
         requests,

@@ -21,7 +21,7 @@ use tamada_os::clock;
 use tamada_postgres::Postgres;
 use tamada_process::systemd;
 use tamada_services::dcs::{self, OpenDcs};
-use tamada_services::vip;
+use tamada_services::{certificates, vip};
 
 use crate::configuration::Configuration;
 use crate::name::{Attempt, Claimant};
@@ -105,6 +105,10 @@ impl<'a> DcsWait<'a> {
                             Admission::Outdated => None,
                             Admission::Failed(error) => self.read_failed(error).await.map(|()| None)?,
                         },
+                        Err(_) if self.is_revoked(&dcs).await => {
+                            certificates::log_revocation(self.checked());
+                            break self.leave(dcs).await.map(|()| None);
+                        }
                         Err(error) => self.read_failed(error).await.map(|()| None)?,
                     }
                 }
@@ -169,6 +173,11 @@ impl<'a> DcsWait<'a> {
             embedded.stop().await;
         }
         Ok(())
+    }
+
+    async fn is_revoked(&self, dcs: &OpenDcs) -> bool {
+        let Some(store) = dcs.embedded.as_ref().map(|node| node.client()) else { return false };
+        tokio::time::timeout(self.limit(FIRST_READ_TIMEOUT), store.is_own_certificate_revoked()).await == Ok(true)
     }
 
     async fn claim_name(

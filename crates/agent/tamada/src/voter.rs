@@ -11,6 +11,7 @@ use tamada_log as log;
 use tamada_process::runner::Runner;
 use tamada_process::systemd;
 use tamada_raft::VoterFailure;
+use tamada_services::certificates;
 use tamada_services::dcs::EmbeddedNode;
 
 use crate::own_address::{self, Advertised, Gate};
@@ -70,9 +71,11 @@ async fn vote(mut config_files: VoterConfig, log: log::Handle) -> Result<Exit, V
     tamada_services::events::witness::start(&runner, node.client(), settings.subscribe());
     let data_dir = config_files.checked.voter.data_dir.clone();
     let mut removed = std::pin::pin!(tamada_services::roster::witness::removed(node.client(), &data_dir));
+    let mut records = std::pin::pin!(certificates::record_witness(node.client(), config_files.checked.clone()));
     loop {
         tokio::select! {
             () = &mut removed => break,
+            () = &mut records => {}
             signal = signals.next() => match signal {
                 Signal::Stop => break,
                 Signal::Reload => { config_files.reload(&log); settings.send_replace(config_files.checked.clone()); }

@@ -50,6 +50,7 @@ pub use health::is_healthy_replica;
 pub use listen::{ListenError, Listener};
 pub use manifest::ManifestBody;
 pub use pitr::{PitrBody, RestoreFields};
+pub use tamada_net::tls::Fingerprint;
 pub use topology::{TOPOLOGY_TIMEOUT, WATCH_TIMEOUT};
 pub use upgrade::{UpgradeBody, UpgradeFields};
 

@@ -8,6 +8,7 @@ pub mod backup_tasks;
 pub mod backup_trial;
 pub mod backups;
 pub mod beside;
+pub mod certificates;
 pub mod code;
 pub mod diagnostics;
 pub mod equivalence;

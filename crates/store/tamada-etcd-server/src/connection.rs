@@ -18,8 +18,8 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use tamada_net::connections::{Activity, InFlight, Permit};
-use tamada_net::tls::Reloading;
 use tamada_net::tls::with_rustls::Acceptor;
+use tamada_net::tls::{Fingerprint, Reloading};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
@@ -79,7 +79,14 @@ async fn serve_client(
     // This cannot fail: the certificates were loaded at startup, and stay in use if a reload fails.
     let Ok(Acceptor(acceptor)) = tls.get().await else { return };
     match timeout(FIRST_REQUEST_TIMEOUT, acceptor.accept(stream)).await {
-        Ok(Ok(stream)) => Box::pin(serve_http(stream, peer, server, activity)).await,
+        Ok(Ok(stream)) => match Fingerprint::of_client(stream.get_ref().1) {
+            None => Box::pin(serve_http(stream, peer, server, activity)).await,
+            Some(certificate) => tokio::select! {
+                biased;
+                () = server.store.until_revoked(certificate) => debug!("{peer}: its certificate is revoked"),
+                () = Box::pin(serve_http(stream, peer, server.clone(), activity)) => {}
+            },
+        },
         Ok(Err(error)) => debug!("{peer}: TLS: {error}"),
         Err(_) => debug!("{peer}: TLS handshake timed out"),
     }

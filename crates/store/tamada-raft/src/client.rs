@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tamada_net::tls::Fingerprint;
 use tokio::sync::{mpsc, watch};
 
 use crate::address_book::AddressBook;
@@ -302,6 +303,19 @@ impl Client {
     /// Whether the node in this process is outside the store, and cannot join without an operator. Sends no request.
     pub fn is_refused(&self) -> bool {
         self.node().is_some_and(|node| node.is_refused())
+    }
+
+    /// Whether a node refuses this host's certificate, because the host was removed or replaced.
+    pub async fn is_own_certificate_revoked(&self) -> bool {
+        self.remote.is_own_certificate_revoked().await
+    }
+
+    /// Completes when the node in this process has this certificate as revoked. Without a node it never does.
+    pub async fn until_revoked(&self, certificate: Fingerprint) {
+        match self.node() {
+            Some(node) => node.until_revoked(certificate).await,
+            None => std::future::pending().await,
+        }
     }
 
     /// Why the node in this process does not take part in the store now. Sends no request.

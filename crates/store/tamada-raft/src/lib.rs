@@ -26,6 +26,6 @@ pub use client::{
     Changes, Client, Consistency, KeyWatch, LocalStatus, MemberChange, MemberStatus, ReadReply, Rejoin, StoreError,
     StoreStatus, Submitted, WatchEnd,
 };
-pub use node::{StartError, Voter, VoterConfig, VoterFailure, VoterLink, even_count_advice};
+pub use node::{REVOKED_CERTIFICATES, StartError, Voter, VoterConfig, VoterFailure, VoterLink, even_count_advice};
 pub use recover::{RecoverError, recover};
 pub use txn::*;

@@ -17,6 +17,7 @@ mod predecessor;
 mod promotion;
 mod registry;
 mod relocate;
+mod revoked;
 mod routing;
 mod rpc;
 mod status;
@@ -45,6 +46,7 @@ use crate::{Command, KeyValue, Keys, Outcome, Range, Revision, notify_test};
 
 pub use links::VoterLink;
 pub(crate) use registry::former_key;
+pub use revoked::REVOKED_CERTIFICATES;
 pub use status::even_count_advice;
 pub use voter::{StartError, Voter, VoterConfig, VoterFailure};
 

@@ -19,6 +19,7 @@ use crate::{Keys, Range, Revision};
 const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 /// The number of changes queued for a slow reader.
 const QUEUE: usize = 64;
+const REVOCATION_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 const NO_ADDRESS: &str = "no voter address is configured in raft.partner_addrs";
 
 #[derive(Clone)]
@@ -99,7 +100,7 @@ impl RemoteClient {
             match self.try_at(&address, &envelope).await {
                 Ok(Err(Failure::Store(StoreError::Unreachable(reason)))) => last = reason,
                 Ok(response) => return response,
-                Err(CallError::Refused(reason)) => refusals.push((address, reason)),
+                Err(CallError::Refused(reason) | CallError::Revoked(reason)) => refusals.push((address, reason)),
                 Err(CallError::Lost(reason)) if request.is_write() => return Err(Failure::Indeterminate(reason)),
                 Err(error) => last = error.to_string(),
             }
@@ -139,6 +140,15 @@ impl RemoteClient {
         }
     }
 
+    /// Only a node of the store is believed. A seed that has left it may be a removed host itself.
+    pub async fn is_own_certificate_revoked(&self) -> bool {
+        let (Inner { book, peers, .. }, timeout) = (&*self.0, REVOCATION_CHECK_TIMEOUT);
+        book.recall(timeout).await;
+        let nodes = book.addresses().into_iter().filter(|address| !book.has_left(address));
+        let attempts = nodes.map(|address| async move { peers.at(&address).peer().connect(timeout).await });
+        futures_util::future::join_all(attempts).await.iter().any(|it| matches!(it, Err(CallError::Revoked(_))))
+    }
+
     pub fn leave_host(&self, names: &[String]) {
         for address in self.0.book.addresses() {
             if names.iter().any(|name| name == unbracket(split(&address).0)) {
@@ -164,7 +174,7 @@ impl RemoteClient {
                     Ok(watch) => return Ok(watch),
                     Err(reason) => last = StoreError::Unreachable(reason),
                 },
-                Err(CallError::Refused(reason)) => last = StoreError::Refused(reason),
+                Err(CallError::Refused(reason) | CallError::Revoked(reason)) => last = StoreError::Refused(reason),
                 Err(CallError::NotSent(reason) | CallError::Lost(reason)) => last = StoreError::Unreachable(reason),
             }
             self.skip(&address);

@@ -115,6 +115,9 @@ pub enum CallError {
     /// The peer refused the request, or one side refused the connection.
     #[error("{0}")]
     Refused(String),
+    /// The peer refused this host's certificate. The request was not sent.
+    #[error("{0}")]
+    Revoked(String),
 }
 
 impl Security {

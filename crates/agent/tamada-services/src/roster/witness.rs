@@ -1,4 +1,4 @@
-//! Finds out that this witness was removed with `tamadactl member remove`. After `store remove`, which leaves no record,
+//! Finds out that this witness was replaced, or removed with `tamadactl member remove`. After `store remove`, which leaves no record,
 //! it runs on and can be added again.
 
 use std::path::Path;
@@ -23,6 +23,13 @@ pub async fn removed(client: Client, data_dir: &Path) {
             && let Some(removal) = own_removal(&client).await
         {
             tracing::warn!("this witness was removed from the cluster at {}, and exits", removal.at.utc());
+            super::log_voter_hint(data_dir.display());
+            return;
+        }
+        if is_excluded && client.is_own_certificate_revoked().await {
+            tracing::warn!(
+                "this witness was removed from the cluster or replaced, so the DCS refuses its certificate; it exits"
+            );
             super::log_voter_hint(data_dir.display());
             return;
         }

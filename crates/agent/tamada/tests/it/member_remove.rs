@@ -1,12 +1,14 @@
 //! `tamadactl member remove`, and the roster.
 
 use std::fs;
+use std::path::Path;
 
 use serde_json::json;
 
 use crate::cluster::{TestCluster, wait};
 use crate::dcs::DcsKind;
 use crate::init::hosts::Hosts;
+use crate::init::on_hosts;
 
 const SLOTS: &str = "select string_agg(slot_name, ',') from pg_replication_slots";
 const WITNESS: usize = 2;
@@ -40,6 +42,25 @@ fn assert_exits(cluster: &mut TestCluster, index: usize) {
     assert!(log.contains("was removed from the cluster") && log.contains("to join again"), "{log}");
 }
 
+/// Whether the store and the REST API of `server` admit the certificate in this directory, with the right passwords.
+fn admits(hosts: &Hosts, server: usize, directory: &Path) -> [bool; 2] {
+    let (directory, address) = (directory.display(), hosts.cluster.testbed.address(server));
+    let file = format!("sed -E 's|[^ ]*/host[.]|{directory}/host.|' etc/tamada.yml >other.yml");
+    let tls = format!("--cacert etc/ca.crt --cert {directory}/host.crt --key {directory}/host.key");
+    let curl = format!("curl -sS -m 60 --noproxy '*' {tls} -u admin:$(tamadactl password show restapi)");
+    let settings = format!("{curl} --fail-with-body -X POST https://{address}:8008/tamada/settings");
+    [format!("{file} && tamadactl -c other.yml show-config"), settings].map(|command| {
+        wait("it is admitted, or refused for its certificate", || match hosts.run(server, &command) {
+            Ok(_) => Some(true),
+            Err(output) => output.contains("that of a removed or replaced host").then_some(false),
+        })
+    })
+}
+
+fn wait_until_revoked(hosts: &Hosts, server: usize, directory: &Path) {
+    wait("the certificate is revoked", || (admits(hosts, server, directory) == [false; 2]).then_some(()));
+}
+
 /// The leader's host and name, and the replica's.
 fn roles(hosts: &Hosts) -> [(usize, &'static str); 2] {
     if hosts.wait_for_replicas(0, 1) == "db1" { [(0, "db1"), (1, "db2")] } else { [(1, "db2"), (0, "db1")] }
@@ -56,6 +77,9 @@ fn a_running_leader_and_a_running_witness_are_removed() {
         assert_eq!(voters(&hosts, old), 3);
         sql(&hosts, old, "create table kept as select 1 as n");
 
+        let files = [old, WITNESS].map(|host| hosts.home(host).join("etc"));
+        assert_eq!(admits(&hosts, new, &files[0]), [true; 2]);
+
         // No step for a running member waits for an expiry.
         hosts.succeeds(old, "tamadactl edit-config --force -s ttl=600 -s failsafe_mode=true");
         let output = remove(&hosts, old, old_name);
@@ -70,6 +94,8 @@ fn a_running_leader_and_a_running_witness_are_removed() {
         wait("the slot is dropped", || sql(&hosts, new, SLOTS).is_empty().then_some(()));
         let rules = format!("select count(*) from pg_hba_file_rules where address = '10.0.0.{}'", old + 1);
         wait("the access rule is gone", || (sql(&hosts, new, &rules) == "0").then_some(()));
+        wait_until_revoked(&hosts, new, &files[0]);
+        assert_eq!(admits(&hosts, new, &files[1]), [true; 2]);
         remove(&hosts, new, old_name);
         assert_refused(&hosts, new, new_name, "the last running database");
 
@@ -78,6 +104,62 @@ fn a_running_leader_and_a_running_witness_are_removed() {
         assert!(!findings.contains("invite it"), "{findings}");
         assert_exits(&mut hosts.cluster, WITNESS);
         assert_eq!(voters(&hosts, new), 1);
+        wait_until_revoked(&hosts, new, &files[1]);
+    });
+}
+
+/// db4 has no node in the store.
+#[test]
+#[ignore = "make test-all"]
+fn certificates_are_revoked_with_their_last_host_and_not_by_a_renewal() {
+    on_hosts(4, |mut hosts| {
+        hosts.succeeds(0, "tamada init --name main db1=10.0.0.1 db2=10.0.0.2 db3=10.0.0.3");
+        hosts.succeeds(0, "tamada init add main db4=10.0.0.4");
+        hosts.succeeds(0, "sed -i -E '/^  (self_addr|bind_addr|join|bootstrap):/d' main/db4/tamada.yml");
+        hosts.succeeds(0, "cp -r main first && tamada init renew main");
+        ["db1", "db2", "db3", "db4"].into_iter().enumerate().for_each(|(host, name)| hosts.set_up(host, name));
+        if hosts.wait_for_replicas(0, 3) != "db1" {
+            hosts.switch_over_with(0, "--candidate db1");
+        }
+        let [first, renewed, db3, db4] =
+            ["first/db2", "main-renewed/db2", "first/db3", "first/db4"].map(|path| hosts.home(0).join(path));
+        let restart = |hosts: &mut Hosts, host: usize, preparation: &str| {
+            assert_eq!(hosts.cluster.stop(host), Some(0));
+            hosts.succeeds(host, preparation);
+            hosts.start(host);
+            let health = "curl -fs --noproxy '*' --cacert etc/ca.crt https://localhost:8008/replica";
+            wait("it runs", || hosts.run(host, health).ok());
+            hosts.wait_for_replicas(0, 3);
+        };
+        for files in [&renewed, &first] {
+            restart(&mut hosts, 1, &format!("cp {}/host.* etc", files.display()));
+        }
+        assert_eq!([&first, &renewed].map(|files| admits(&hosts, 0, files)), [[true; 2]; 2]);
+        let shared = format!("{{certfile: {0}/host.crt, keyfile: {0}/host.key}}", db3.display());
+        restart(&mut hosts, 3, &format!("mkdir -p etc/tamada.yml.d && echo 'ctl: {shared}' >etc/tamada.yml.d/ctl.yml"));
+
+        hosts.cluster.kill_host(1);
+        fs::remove_dir_all(hosts.cluster.data_dir(1)).unwrap();
+        hosts.succeeds(1, "rm -r postgresql etc db2");
+        hosts.succeeds(0, "tamada init replace main db2");
+        hosts.set_up(1, "db2");
+        for (server, files) in [(0, &first), (0, &renewed), (3, &first)] {
+            wait_until_revoked(&hosts, server, files);
+        }
+        hosts.wait_for_replicas(1, 3);
+
+        remove(&hosts, 0, "db3");
+        assert_exits(&mut hosts.cluster, 2);
+        hosts.succeeds(3, "tamadactl reload main db1 --force");
+        assert_eq!(admits(&hosts, 0, &db3), [true; 2]);
+
+        // It misses its removal, and learns of it from the refusal.
+        hosts.cluster.freeze_agent(3);
+        remove(&hosts, 0, "db4");
+        [&db3, &db4].into_iter().for_each(|files| wait_until_revoked(&hosts, 0, files));
+        hosts.cluster.thaw_agent(3);
+        assert_exits(&mut hosts.cluster, 3);
+        assert_eq!(voters(&hosts, 1), 2);
     });
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use hyper::header::AUTHORIZATION;
 use hyper::{HeaderMap, StatusCode};
 use subtle::ConstantTimeEq;
+use tamada_net::tls::Fingerprint;
 use tokio::time::timeout;
 
 use super::AgentHandle;
@@ -20,8 +21,8 @@ const DNS_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Clone, Copy)]
 pub struct Peer {
     pub address: SocketAddr,
-    /// It presented a certificate, which the TLS handshake verified.
-    pub has_certificate: bool,
+    /// The certificate that it presented, which the TLS handshake verified.
+    pub certificate: Option<Fingerprint>,
 }
 
 /// Checks the address, the certificate and the password, in that order, and returns the first refusal.
@@ -55,7 +56,7 @@ pub(super) async fn check(
 /// With `private_api`, either a certificate or the password admits a reader. Members have both, so they still read each
 /// other when one has missed a rotation. An API that asks for neither stays open.
 pub(super) fn check_reader(policy: &Policy, peer: Peer, headers: &HeaderMap) -> Result<(), ApiResponse> {
-    if !policy.config.is_private || peer.has_certificate {
+    if !policy.config.is_private || peer.certificate.is_some() {
         return Ok(());
     }
     if policy.expected_auth.is_none() && policy.requires_certificate() {
@@ -106,7 +107,7 @@ async fn check_client(
     if checks_address {
         check_address(policy, agent, peer).await?;
     }
-    if policy.requires_certificate() && !peer.has_certificate {
+    if policy.requires_certificate() && peer.certificate.is_none() {
         return Err(certificate_required());
     }
     check_password(policy, headers)

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use serde_json::Value;
 use tamada_backup::{Catalog, CatalogDepth, CatalogError};
 use tamada_model::{Cluster, Now, Progress, Reply, Report, Request, RestorePlan, Timeline};
+use tamada_net::tls::Fingerprint;
 use tokio::sync::watch;
 
 use super::DashboardReply;
@@ -84,6 +85,11 @@ pub trait AgentHandle: Clone + Send + Sync + 'static {
     /// Why this member's voter takes no part in the embedded store. Never blocks.
     fn voter_problem(&self) -> Option<VoterProblem> {
         None
+    }
+
+    /// Whether this is the certificate of a removed or replaced host. Never blocks.
+    fn is_revoked(&self, _certificate: Fingerprint) -> bool {
+        false
     }
 
     /// `None` unless the member is part of a Citus formation. Never blocks.

@@ -14,6 +14,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use socket2::{SockRef, TcpKeepalive};
 use tamada_net::Stream;
 use tamada_net::connections::{Activity, Permit};
+use tamada_net::tls::Fingerprint;
 use tokio::net::TcpStream;
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
@@ -84,10 +85,11 @@ async fn serve<D: AgentHandle>(
     let mut tls_changes = server.tls.subscribe();
     let settings = tls_changes.borrow_and_update().clone();
     let Some(settings) = settings else {
-        return serve_http(server, stream, Peer { address, has_certificate: false }, activity, tls_changes).await;
+        return serve_http(server, stream, Peer { address, certificate: None }, activity, tls_changes).await;
     };
     if let Some(mut encrypted) = server.tls.accept(&settings, stream, address).await {
-        let peer = Peer { address, has_certificate: encrypted.peer_certificate().is_some() };
+        let peer =
+            Peer { address, certificate: encrypted.peer_certificate().and_then(|der| Fingerprint::of_der(&der)) };
         serve_http(server, &mut encrypted, peer, activity, tls_changes).await;
     }
     tls::linger(stream).await;

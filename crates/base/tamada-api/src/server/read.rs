@@ -26,6 +26,10 @@ impl<D: AgentHandle> Server<D> {
         let version = request.version();
         let policy = self.policy();
         let response = match route::find(request.method(), request.uri()) {
+            // Checked for each request, because the connection may be older than the revocation.
+            _ if peer.certificate.is_some_and(|certificate| self.agent.is_revoked(certificate)) => {
+                ApiResponse::text(StatusCode::FORBIDDEN, "the client certificate is that of a removed or replaced host")
+            }
             Some((route, handler)) => {
                 let answer = async {
                     self.check_addressee(request.headers())?;

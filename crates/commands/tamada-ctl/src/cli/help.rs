@@ -112,11 +112,7 @@ const HELP: &[Help] = &[
         &["sudo tamadactl notify silence restart-pending --for 8h"],
     ),
     Help::new("tamadactl notify test", "reference/codes.md#Get notified", &["sudo tamadactl notify test"]),
-    Help::new(
-        "tamadactl notify webhook",
-        "reference/codes.md#Get notified",
-        &["sudo tamadactl notify webhook -"],
-    ),
+    Help::new("tamadactl notify webhook", "reference/codes.md#Get notified", &["sudo tamadactl notify webhook -"]),
     Help::new(
         "tamadactl password",
         "reference/access.md#Passwords and keys",

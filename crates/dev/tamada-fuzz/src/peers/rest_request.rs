@@ -39,7 +39,7 @@ pub fn read(input: &[u8]) -> Option<()> {
     }
     let authentication = Some(BasicAuth { username: "admin".into(), password: Secret::new("secret") });
     let server = Server::new(Agent, &RestApiConfig { authentication, ..RestApiConfig::default() });
-    let peer = Peer { address: (Ipv4Addr::LOCALHOST, 1).into(), has_certificate: false };
+    let peer = Peer { address: (Ipv4Addr::LOCALHOST, 1).into(), certificate: None };
     let (_tls, tls_changes) = watch::channel(None);
     let ((), response) =
         converse(pieces, async |mut stream| serve_http(&server, &mut stream, peer, &Arc::default(), tls_changes).await);

@@ -287,7 +287,7 @@ impl Node {
                 },
                 // `check_non_members` judges these.
                 Err(CallError::Refused(_)) if !self.is_empty() && self.member_at(address).is_none() => {}
-                Err(CallError::Refused(reason)) => refusal = JoinError::Blocked(reason),
+                Err(CallError::Refused(reason) | CallError::Revoked(reason)) => refusal = JoinError::Blocked(reason),
                 Err(CallError::NotSent(_) | CallError::Lost(_)) => {}
             }
         }

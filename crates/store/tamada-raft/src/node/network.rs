@@ -83,7 +83,9 @@ type Failed<E> = RPCError<u64, NodeAddr, E>;
 
 fn failed<E: std::error::Error>(error: CallError) -> Failed<E> {
     match error {
-        CallError::NotSent(_) | CallError::Refused(_) => RPCError::Unreachable(Unreachable::new(&error)),
+        CallError::NotSent(_) | CallError::Refused(_) | CallError::Revoked(_) => {
+            RPCError::Unreachable(Unreachable::new(&error))
+        }
         CallError::Lost(_) => RPCError::Network(NetworkError::new(&error)),
     }
 }

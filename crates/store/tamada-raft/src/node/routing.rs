@@ -130,6 +130,8 @@ impl Node {
                 Err(Failure::Store(StoreError::Refused(reason)))
             }
             Err(CallError::Lost(reason)) if request.is_write() => Err(Failure::Indeterminate(reason)),
+            // The client of a removed node is not at fault, and tries the next one.
+            Err(CallError::Revoked(reason)) => Err(unreachable(reason)),
             Err(CallError::Lost(reason) | CallError::NotSent(reason) | CallError::Refused(reason)) => {
                 Err(unreachable(reason))
             }
@@ -187,7 +189,7 @@ impl Node {
             response = self.send(request, hop, to, deadline, sent) => match response {
                 Ok(response) => return response,
                 Err(CallError::Refused(reason)) => return Err(Failure::Store(StoreError::Refused(reason))),
-                Err(CallError::NotSent(reason) | CallError::Lost(reason)) => reason,
+                Err(CallError::NotSent(reason) | CallError::Lost(reason) | CallError::Revoked(reason)) => reason,
             },
             () = self.leader_replaced(leader, sent) => LEADER_CHANGED.to_owned(),
         };
@@ -234,7 +236,7 @@ impl Node {
         peer.peer().connect(left()).await?;
         sent.set(request.is_write());
         let response = peer.run(&RequestEnvelope { request: request.clone(), timeout: left(), hop }).await;
-        if let Err(CallError::NotSent(_)) = response {
+        if let Err(CallError::NotSent(_) | CallError::Revoked(_)) = response {
             sent.set(false);
         }
         response

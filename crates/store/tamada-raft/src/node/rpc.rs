@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use prost::Message;
+use tamada_net::tls::Fingerprint;
 use tokio::sync::mpsc;
 
 use super::Node;
@@ -44,6 +45,11 @@ impl Handler for RpcHandler {
                 Ok(())
             }
         }
+    }
+
+    fn until_revoked(&self, certificate: Fingerprint) -> BoxFuture<'static, ()> {
+        let Some(node) = self.0.get().cloned() else { return Box::pin(std::future::pending()) };
+        Box::pin(async move { node.until_revoked(certificate).await })
     }
 
     fn call(&self, peer: &Identity, kind: u16, body: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {

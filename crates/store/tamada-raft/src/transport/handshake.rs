@@ -137,10 +137,10 @@ pub async fn refuse_plaintext<S: AsyncRead + AsyncWrite + Unpin>(stream: &mut S)
     }
 }
 
-/// Refuses a connection because the listener is at its limit.
-pub async fn refuse_full<S: AsyncRead + AsyncWrite + Unpin>(stream: &mut S) -> HandshakeError {
-    refuse(stream, Refusal::Full).await;
-    Refusal::Full.into()
+/// Refuses a connection before its hello.
+pub async fn refuse_at_once<S: AsyncRead + AsyncWrite + Unpin>(stream: &mut S, refusal: Refusal) -> HandshakeError {
+    refuse(stream, refusal).await;
+    refusal.into()
 }
 
 /// Shuts down the sending side and waits for the peer to close. Closing a socket with unread data sends a reset, which
@@ -196,6 +196,11 @@ fn refused(address: &str, refusal: Refusal) -> CallError {
         Refusal::PasswordDiffers => format!("{address} rejected this node: raft.password differs"),
         Refusal::TlsMissing => format!("{address} rejected this node: it speaks TLS, this node does not"),
         Refusal::Full => format!("{address} rejected this node: it has too many connections"),
+        Refusal::Revoked => {
+            return CallError::Revoked(format!(
+                "{address} rejected this node: its certificate is that of a removed or replaced host"
+            ));
+        }
         Refusal::Malformed => format!("{address} does not speak the DCS's protocol"),
         Refusal::Other(number) => {
             format!("{address} rejected this node: reason {number}, which this version does not know")
@@ -213,6 +218,7 @@ impl From<Refusal> for HandshakeError {
             Refusal::PasswordDiffers => "wrong raft.password",
             Refusal::TlsMissing => "it speaks without TLS",
             Refusal::Full => "there are too many connections",
+            Refusal::Revoked => "its certificate is that of a removed or replaced host",
             Refusal::Malformed | Refusal::Other(_) => "it does not speak the DCS's protocol",
         };
         Self::Refused(reason.to_owned())

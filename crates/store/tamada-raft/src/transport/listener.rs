@@ -11,15 +11,17 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, pending};
 use tamada_net::Stream as Io;
 use tamada_net::tls::with_rustls::{Acceptor as TlsAcceptor, AcceptorOptions};
-use tamada_net::tls::{LoadError, Reloading};
+use tamada_net::tls::{Fingerprint, LoadError, Reloading};
 use tamada_os::locked;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::JoinSet;
 
+use super::handshake::envelope::Refusal;
 use super::handshake::{HandshakeError, Session};
 use super::refusals::Refusals;
 use super::{Identity, Password, Security, configure_socket, handshake, service};
@@ -41,6 +43,11 @@ pub trait Handler: Send + Sync + 'static {
 
     /// Decides whether to accept a peer that has proved the password. The error is shown to the peer's operator.
     fn admit(&self, peer: &Identity) -> Result<(), String>;
+
+    /// Completes when this certificate is revoked, which ends its connections.
+    fn until_revoked(&self, _certificate: Fingerprint) -> BoxFuture<'static, ()> {
+        Box::pin(pending())
+    }
 
     fn call(&self, peer: &Identity, kind: u16, body: Bytes) -> BoxFuture<'static, Result<Bytes, String>>;
 
@@ -140,10 +147,14 @@ impl Acceptor {
         };
         self.handshakes().pending.remove(&number);
         match result {
-            Ok((pipe, session, _permit)) => {
+            Ok((pipe, session, revoked, _permit)) => {
                 let peer = session.peer.to_string();
                 tracing::debug!(%from, peer, "connected");
-                let reason = service::serve(pipe, session, self.handler.clone()).await;
+                let reason = tokio::select! {
+                    biased;
+                    () = revoked => "its certificate is revoked".to_owned(),
+                    reason = service::serve(pipe, session, self.handler.clone()) => reason,
+                };
                 tracing::debug!(%from, peer, reason, "the connection has ended");
             }
             Err(HandshakeError::Refused(reason)) => self.refusals.note(Some(from), &reason),
@@ -154,18 +165,26 @@ impl Acceptor {
     async fn authenticate(
         &self,
         mut tcp: TcpStream,
-    ) -> Result<(Box<dyn Io>, Session, OwnedSemaphorePermit), HandshakeError> {
+    ) -> Result<(Box<dyn Io>, Session, BoxFuture<'static, ()>, OwnedSemaphorePermit), HandshakeError> {
         configure_socket(&tcp).map_err(|_| HandshakeError::Disconnected)?;
-        let mut pipe: Box<dyn Io> = match &self.tls {
-            None => Box::new(tcp),
+        let (mut pipe, certificate): (Box<dyn Io>, _) = match &self.tls {
+            None => (Box::new(tcp), None),
             Some(_) if !begins_with_tls(&tcp).await? => return Err(handshake::refuse_plaintext(&mut tcp).await),
-            Some(tls) => Box::new(super::tls::accept(tls, tcp).await?),
+            Some(tls) => {
+                let stream = super::tls::accept(tls, tcp).await?;
+                let certificate = Fingerprint::of_client(stream.get_ref().1);
+                (Box::new(stream), certificate)
+            }
         };
+        let mut revoked = certificate.map_or_else(|| pending().boxed(), |it| self.handler.until_revoked(it));
+        if (&mut revoked).now_or_never().is_some() {
+            return Err(handshake::refuse_at_once(&mut pipe, Refusal::Revoked).await);
+        }
         let Ok(permit) = self.peers.clone().try_acquire_owned() else {
-            return Err(handshake::refuse_full(&mut pipe).await);
+            return Err(handshake::refuse_at_once(&mut pipe, Refusal::Full).await);
         };
         let session = handshake::listen(&mut pipe, &*self.handler, self.password.as_ref()).await?;
-        Ok((pipe, session, permit))
+        Ok((pipe, session, revoked, permit))
     }
 
     fn register_handshake(&self) -> (u64, oneshot::Receiver<()>) {

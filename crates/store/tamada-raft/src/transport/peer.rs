@@ -149,7 +149,9 @@ impl Shared {
             State::Up(connection) if !connection.has_ended() => return Availability::Up(connection.clone()),
             // The sender lives as long as the dialing task.
             State::Dialing(dialing) if dialing.has_changed().is_ok() => return Availability::Dialing(dialing.clone()),
-            State::Failed(reason @ CallError::Refused(_), until) if clock::boottime() < *until => {
+            State::Failed(reason @ (CallError::Refused(_) | CallError::Revoked(_)), until)
+                if clock::boottime() < *until =>
+            {
                 return Availability::Refused(reason.clone());
             }
             State::Failed(_, until) => until.saturating_sub(clock::boottime()),
@@ -191,7 +193,7 @@ impl Shared {
 
 fn pause_after(last_error: &CallError) -> Duration {
     match last_error {
-        CallError::Refused(_) => RECONNECT_DELAY_AFTER_REFUSAL,
+        CallError::Refused(_) | CallError::Revoked(_) => RECONNECT_DELAY_AFTER_REFUSAL,
         CallError::NotSent(_) | CallError::Lost(_) => RECONNECT_DELAY.mul_f64(0.5 + fastrand::f64()),
     }
 }

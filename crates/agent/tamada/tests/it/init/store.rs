@@ -66,6 +66,8 @@ fn the_host_from_which_a_cluster_grew_bootstraps_no_second_store() {
         wait_until_db1_is_back(&hosts);
 
         lose_disk_of_db1(&mut hosts);
+        // The first certificate may have been revoked with the first disk.
+        hosts.succeeds(0, "cp etc/host.* outdated");
         hosts.succeeds(0, &format!("rm -r etc && {}", hosts.install_command(0, "outdated")));
         hosts.start(0);
         wait_until_db1_is_back(&hosts);

@@ -209,12 +209,13 @@ pub enum Refusal {
     TlsMissing,
     Malformed,
     Full,
+    Revoked,
     /// A number that this version does not know.
     Other(u8),
 }
 
 impl Refusal {
-    const KNOWN: [Self; 7] = [
+    const KNOWN: [Self; 8] = [
         Self::Version,
         Self::PasswordMissing,
         Self::PasswordUnknown,
@@ -222,6 +223,7 @@ impl Refusal {
         Self::TlsMissing,
         Self::Malformed,
         Self::Full,
+        Self::Revoked,
     ];
 
     pub fn envelope(self) -> Bytes {
@@ -237,6 +239,7 @@ impl Refusal {
             Self::TlsMissing => 5,
             Self::Malformed => 6,
             Self::Full => 7,
+            Self::Revoked => 8,
             Self::Other(number) => number,
         }
     }

@@ -4,10 +4,13 @@ use std::fs;
 use std::path::PathBuf;
 
 use rcgen::{BasicConstraints, Certificate, CertificateParams, DnType, IsCa, Issuer, KeyPair};
+use tamada_net::tls::{Fingerprint, FromFiles};
 use tamada_raft::transport::{CallError, Listener, Security, TlsFiles};
+use tamada_raft::{Client, Keys, MemberChange, REVOKED_CERTIFICATES, StoreError};
 
 use super::log::Log;
 use super::node::{ECHO, Node, TIMEOUT, hello, open};
+use crate::voters::{Voters, done, put, value};
 
 /// A directory of certificates, removed with the test.
 struct CertDir(PathBuf);
@@ -109,6 +112,41 @@ async fn mutual_tls_requires_the_same_ca() {
     let retired = refusal(&node, &certs.security("foreign", Some("x"))).await;
     assert!(retired.contains("rejected this node: TLS: this node's certificate is not from a trusted CA"), "{retired}");
     log.wait_for("its certificate is not from a trusted CA").await;
+}
+
+#[tokio::test]
+async fn a_revoked_certificate_loses_its_connections_and_no_other_does() {
+    let certs = CertDir::new("revoked");
+    let (authority, mut voters) = (certs.authority("ca"), Voters::prepared(3));
+    for (index, name) in ["a", "b", "removed"].into_iter().enumerate() {
+        certs.signed(name, "127.0.0.1", &authority);
+        voters.each[index].config.security = certs.security("ca", Some(name));
+        voters.start(index);
+    }
+    voters.until(0, "it has a leader", |status| status.leader.is_some() && status.cluster != 0).await;
+    let addresses = [0, 1, 2].map(|index| voters.address(index));
+    let client = |name, first: usize| {
+        Client::remote(vec![addresses[first].clone(), addresses[0].clone()], certs.security("ca", Some(name)))
+    };
+    // A Raft leader that removes itself may not respond.
+    let _ = voters.client(0).change(MemberChange::Remove { address: addresses[2].clone() }, TIMEOUT).await;
+    voters.until_members(0, &[0, 1], &[]).await;
+    let removed = client("removed", 0);
+    let mut watch = removed.watch(Keys::prefix(b"/"), None, TIMEOUT).await.expect("it is still admitted");
+
+    let fingerprint = Vec::<Fingerprint>::from_files(&vec![certs.file("removed.crt")]).expect("a certificate")[0];
+    done(&voters.client(0), put(&format!("{REVOKED_CERTIFICATES}{fingerprint}"), "removed")).await;
+    tokio::time::timeout(TIMEOUT, watch.next()).await.expect("the open connection ends").expect_err("no change");
+    for _ in 0..2 {
+        assert!(matches!(removed.status(TIMEOUT).await, Err(StoreError::Refused(_))));
+        assert!(removed.is_own_certificate_revoked().await && !client("b", 0).is_own_certificate_revoked().await);
+        voters.stop(0);
+        voters.start(0);
+        voters.until(0, "it has a majority again", |status| status.quorum).await;
+    }
+    // A client that first asks the removed node must not get that node's refusal.
+    done(&voters.client(1), put("/key", "kept")).await;
+    assert_eq!(value(&client("b", 2), "/key").await.as_deref(), Some("kept"));
 }
 
 #[tokio::test]
