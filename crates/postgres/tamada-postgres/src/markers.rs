@@ -251,6 +251,10 @@ impl crate::Postgres {
             Replaced::ByBackup => "restored\n",
         };
         self.with_markers(move |config, markers| {
+            // No copy begins then, and the marker would create directories below the mount point.
+            if crate::storage::fstab::check_mounted(&config.data_dir).is_err() {
+                return Ok(());
+            }
             let written = markers.write_text(Marker::Replaced, text);
             written.map_err(PgError::file("writing a marker file next to", &config.data_dir))
         })
