@@ -28,10 +28,7 @@ fn the_fixed_seeds_violate_no_invariant() {
 #[test]
 #[ignore = "make test-all"]
 fn further_fixed_seeds_violate_no_guarantee() {
-    // An operator deletes the new leader's key while the loser's request for it is still on its way. The guarantees
-    // exclude a deleted key.
-    let excluded = "seed 1737: valid lease: a is writable and answers /primary with 200, but b holds the lock";
-    check_seeds(SEEDS / 2 + 1..=SEEDS, &[excluded]);
+    check_seeds(SEEDS / 2 + 1..=SEEDS, &[]);
 }
 
 fn check_seeds(numbers: RangeInclusive<u64>, expected: &[&str]) {
