@@ -3,15 +3,20 @@
 //! This runs outside the HA cycle, so that a slow server does not delay it. The latest plan is never dropped, because a
 //! standby may already be waiting for its slot. Logical slots take long, so they do not share a task with physical ones.
 
+pub mod before_stop;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_core::Event;
-use tamada_model::SlotPlan;
+use tamada_model::{SlotPlan, SlotServerRole};
 use tamada_postgres::PgError;
 use tokio::sync::{mpsc, watch};
 
 use crate::Context;
+
+/// A client that creates and drops slots in a loop must not keep the HA cycle running.
+const MIN_WAKE_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy)]
 enum Kind {
@@ -50,7 +55,47 @@ pub fn start(context: &Context, events: &mpsc::Sender<Event>) -> watch::Sender<O
         let keeper = SlotKeeper { kind, context: context.clone(), plans: plans.subscribe(), events: events.clone() };
         context.runner.spawn(kind.name(), keeper, |keeper| Box::pin(keeper.run()));
     }
+    let watcher = SlotWatcher { context: context.clone(), plans: plans.subscribe(), events: events.clone() };
+    context.runner.spawn("slot-changes", watcher, |watcher| Box::pin(watcher.run()));
     plans
+}
+
+/// Starts an HA cycle when a client has created or dropped a slot on the primary, so that the leader publishes that.
+struct SlotWatcher {
+    context: Context,
+    plans: watch::Receiver<Option<Arc<SlotPlan>>>,
+    events: mpsc::Sender<Event>,
+}
+
+impl SlotWatcher {
+    async fn run(&mut self) {
+        if let Err(error) = self.watch().await {
+            tracing::warn!("a dropped replication slot is published only after loop_wait: inotify: {error}");
+            while self.plans.changed().await.is_ok() {}
+        }
+    }
+
+    async fn watch(&mut self) -> std::io::Result<()> {
+        let changes = self.context.postgres.slots().changes()?;
+        loop {
+            tokio::select! {
+                planned = self.plans.changed() => {
+                    let Ok(()) = planned else { return Ok(()) };
+                    let is_primary = self.plans.borrow().as_ref().is_some_and(|plan| plan.place == SlotServerRole::Primary);
+                    if is_primary && let Err(error) = changes.watch().await {
+                        tracing::debug!("{}", error.with_causes());
+                    }
+                }
+                changed = changes.next() => {
+                    changed?;
+                    // The second cycle is for a new slot, whose directory exists before PostgreSQL lists it.
+                    drop(self.events.send(Event::Wake).await);
+                    tokio::time::sleep(MIN_WAKE_INTERVAL).await;
+                    drop(self.events.send(Event::Wake).await);
+                }
+            }
+        }
+    }
 }
 
 impl SlotKeeper {

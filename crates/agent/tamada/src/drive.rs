@@ -12,6 +12,7 @@ use tamada_model::{Cluster, LogConfig, PostgresFacts, Request, RestApiConfig};
 use tamada_os::clock;
 use tamada_process::systemd;
 use tamada_services::backups::restore::Handover;
+use tamada_services::slots::before_stop;
 use tamada_services::{dcs_requests, operation_requests};
 use tokio::sync::{mpsc, watch};
 
@@ -49,6 +50,7 @@ impl Driver {
         let (mut dcs_changed, mut is_watching) = (self.executor.dcs.changed(), true);
         let mut silent = self.executor.watched.silent();
         let mut next_request: RequestId = 1;
+        let mut is_stopping = false;
         loop {
             let wake = self.agent.next_wake(clock::now());
             let wakeup = tokio::select! {
@@ -72,7 +74,7 @@ impl Driver {
             };
             let left = match wakeup {
                 Wakeup::Event(event) => self.event(event),
-                Wakeup::Signal(Signal::Stop) => self.event(Event::Shutdown),
+                Wakeup::Signal(Signal::Stop) => self.stop(std::mem::replace(&mut is_stopping, true)),
                 Wakeup::Signal(Signal::Reload) => self.reload(),
                 Wakeup::Request(request) => {
                     next_request += 1;
@@ -95,6 +97,20 @@ impl Driver {
                 return self.executor.claim.loss().map_or(Ok(exit), |loss| Err(io::Error::other(loss)));
             }
         }
+    }
+
+    /// A leader first lets the standbys copy its logical slots, unless the signal is repeated.
+    fn stop(&mut self, is_repeated: bool) -> Option<Exit> {
+        let Executor { client, reports, events, postgres, .. } = &self.executor;
+        if is_repeated || before_stop::cluster_with_slots(&reports.borrow()).is_none() {
+            return self.event(Event::Shutdown);
+        }
+        let (copied, events) = (before_stop::await_copies(client.clone(), reports.subscribe()), events.clone());
+        postgres.runner().spawn_per_use("slots-before-stop", async move {
+            copied.await;
+            drop(events.send(Event::Shutdown).await);
+        });
+        None
     }
 
     fn event(&mut self, event: Event) -> Option<Exit> {

@@ -354,8 +354,10 @@ pub struct Status {
     pub optime: Lsn,
     pub slots: BTreeMap<String, Lsn>,
     pub retain_slots: Vec<String>,
-    /// The logical slots that are meant to outlive the primary: permanent ones and failover slots. Patroni does not
-    /// write this field.
+    /// The slots that clients have made on the primary, which count as permanent ones. Patroni does not write this field.
+    pub undeclared_slots: BTreeMap<String, crate::PermanentSlot>,
+    /// The logical slots that are meant to outlive the primary: permanent, undeclared and failover slots. Patroni does
+    /// not write this field.
     pub logical_slots: Vec<String>,
     /// The permanent logical slots that a primary has lost. No leader creates them unasked. Patroni does not write this
     /// field.

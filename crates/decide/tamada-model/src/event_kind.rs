@@ -116,6 +116,7 @@ kinds! {
     SlotGap "slot-gap" (Critical until SlotDropped),
     SlotDropped "slot-dropped" (Info),
     SlotRecreated "slot-recreated" (Warning),
+    SlotNotCarriedOver "slot-not-carried-over" (Critical),
     UndeclaredSlotDropped "undeclared-slot-dropped" (Warning),
     DcsLost "dcs-lost" (Critical until DcsBack),
     DcsBack "dcs-back" (Info),

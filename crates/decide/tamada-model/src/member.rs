@@ -75,6 +75,8 @@ pub struct Member {
     pub supports_switchback: bool,
     /// The member runs with `manage_synchronized_standby_slots`, and copies a permanent slot that has `failover`.
     pub supports_held_slots: bool,
+    /// The standby is about to restart for copies of undeclared slots, or does not stream again yet. The others wait.
+    pub copies_slots: bool,
     /// The [`crate::Cluster::sync_version`] that this member found after the DCS had lost data. It informs the members
     /// that could not notice the loss.
     pub outdated_sync: Option<crate::KeyVersion>,

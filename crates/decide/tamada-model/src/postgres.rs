@@ -601,6 +601,7 @@ pub struct Slot {
     pub permanent: bool,
     /// The server has a `max_slot_wal_keep_size`, so the slot cannot fill the disk.
     pub has_wal_limit: bool,
+    pub origin: crate::SlotOrigin,
 }
 
 impl Slot {

@@ -1,8 +1,10 @@
 //! The replication slots that a server should have. The core plans them, and `tamada-postgres` applies the plan.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
-use crate::{Document, Lsn, Timeline, TimelineFingerprint, UpstreamMember};
+use crate::document::scalar_text;
+use crate::{Document, Lsn, PermanentSlot, Slot, Timeline, TimelineFingerprint, UpstreamMember};
 
 /// The wanted slots of the local server. A listed slot is never dropped.
 #[derive(Clone, PartialEq, Debug, Default)]
@@ -13,6 +15,8 @@ pub struct SlotPlan {
     pub logical: Vec<LogicalSlot>,
     /// Those of them that this or a former primary has lost.
     pub lost: Vec<String>,
+    /// The slots that clients have made on the primary. On a standby, they are in `wanted` or `logical` too.
+    pub undeclared: BTreeMap<String, PermanentSlot>,
     pub place: SlotServerRole,
     /// The cluster has a leader, or is a standby cluster, so slots left over from a time as primary are obsolete.
     pub has_leader: bool,
@@ -28,6 +32,51 @@ pub struct SlotPlan {
     pub is_indirect: bool,
     /// The primary sets `failover` on no permanent slot, because another member would keep no copy of it.
     pub defers_failover_flag: bool,
+}
+
+/// Why a server has a slot. PostgreSQL does not record that, so the agent does.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum SlotOrigin {
+    /// It has rules of its own: it is or was a member's or in `slots`, or serves the copy of a table or a shard.
+    #[default]
+    Managed,
+    /// A client has made it, here or on a primary that this one has replaced.
+    Client,
+    /// It stands in for a client's slot on another server, and must not outlive that slot.
+    Copy,
+}
+
+impl Slot {
+    /// The entry in `slots` that would declare this slot.
+    pub fn definition(&self) -> PermanentSlot {
+        match (self.database.clone(), self.plugin.clone()) {
+            (Some(database), Some(plugin)) => PermanentSlot::Logical { database, plugin },
+            (None, _) | (_, None) => PermanentSlot::Physical { cluster_type: None },
+        }
+    }
+
+    /// Whether the slot has every attribute that one of the `ignore_slots` entries gives. A null counts as not given, so
+    /// that in doubt the slot is kept.
+    pub fn is_ignored(&self, matchers: &[Document]) -> bool {
+        let attributes = [
+            ("name", Some(self.name.as_str())),
+            ("type", Some(if self.logical { "logical" } else { "physical" })),
+            ("database", self.database.as_deref()),
+            ("plugin", self.plugin.as_deref()),
+        ];
+        matchers.iter().any(|matcher| {
+            attributes.into_iter().all(|(key, actual)| {
+                let given = matcher.get(key).filter(|value| !value.is_null());
+                given.is_none_or(|given| actual == Some(&scalar_text(given)))
+            })
+        })
+    }
+}
+
+impl PermanentSlot {
+    pub fn is_logical(&self) -> bool {
+        matches!(self, PermanentSlot::Logical { .. })
+    }
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]

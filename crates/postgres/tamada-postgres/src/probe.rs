@@ -377,7 +377,7 @@ impl Postgres {
             false => self.0.standbys.pending_sync_names(&live),
         };
         self.0.inspector.find_slots_without_wal(client, postmaster.pid, &live).await?;
-        self.0.slots.observe_slots(&mut live);
+        self.0.slots.observe_slots(&mut live).await;
         self.adopt_promotion(client, &live).await?;
         for (pid, name) in self.0.standbys.senders_left_behind(&live) {
             tracing::info!("terminating walsender {pid}, which holds the slot of {name} for its former address");

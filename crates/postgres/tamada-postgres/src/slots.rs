@@ -1,14 +1,16 @@
 //! Creates and advances physical replication slots, and drops unwanted slots of any type.
 //!
 //! Without its slot, an absent member may lose WAL and have to be cloned again; a surplus slot fills the disk. So the
-//! slots are made equal to the core's plan, except those in `ignore_slots`, and the operator's logical slots if their
+//! slots are made equal to the core's plan, except those in `ignore_slots`, and the primary's undeclared slots if their
 //! WAL is limited. Logical slots are created and advanced in `slots/logical.rs`, because that may take long.
 
+mod changes;
 mod copied;
 mod gaps;
 mod hold;
 mod logical;
 mod native;
+mod origin;
 mod record;
 pub mod slot_files;
 pub(crate) mod trial;
@@ -17,9 +19,8 @@ use std::collections::BTreeSet;
 use std::panic::RefUnwindSafe;
 
 use postgres_protocol::escape::escape_literal;
-use tamada_model::document::scalar_text;
 use tamada_model::{
-    ConsumerHistory, Document, Lsn, Slot, SlotConsumer, SlotPlan, SlotServerRole, Timeline, WantedSlot,
+    ConsumerHistory, Lsn, Slot, SlotConsumer, SlotOrigin, SlotPlan, SlotServerRole, Timeline, WantedSlot,
 };
 use tamada_pg_client::{Client, ClientError};
 
@@ -46,9 +47,10 @@ pub(crate) struct Consumers {
     has_read_record: bool,
     pub native: native::NativeSync,
     watch: gaps::GapWatch,
+    succession: origin::Succession,
     /// The physical slots that were replaced because they had lost their WAL, and are not reported yet.
     recreated: BTreeSet<String>,
-    /// Likewise the operator's logical slots that were dropped.
+    /// Likewise the clients' slots that were dropped.
     dropped: BTreeSet<String>,
 }
 
@@ -102,7 +104,7 @@ impl Slots {
     /// Returns whether a slot was created, which the leader has to publish.
     pub async fn sync_slots(&self, plan: &SlotPlan) -> Result<bool, PgError> {
         self.read_slot_record().await;
-        self.record_permanent_slots(plan);
+        self.record_planned_slots(plan);
         let native_sync = self.needs_native_sync(plan);
         let feedback = self.enforce_parameters(plan.feedback || native_sync, native_sync).await;
         let made = self.apply_slot_plan(plan).await;
@@ -116,8 +118,7 @@ impl Slots {
     async fn apply_slot_plan(&self, plan: &SlotPlan) -> Result<bool, PgError> {
         let actions = |mut existing: Vec<Slot>| {
             self.mark_lost(&mut existing);
-            self.mark_permanent(&mut existing, plan.place == SlotServerRole::Primary);
-            existing.retain(|slot| !(slot.has_wal_limit && self.is_operators(plan, slot)));
+            self.mark_origins(&mut existing, plan.place == SlotServerRole::Primary);
             plan_actions(plan, &self.without_citus_slots(plan, &existing))
         };
         let seen = self.server.with(|server| server.slots.clone());
@@ -128,6 +129,7 @@ impl Slots {
         let mut turn = self.connector.heartbeat(postmaster.pid).await?;
         let mut existing = monitor::slots(&mut turn.client).await?;
         self.mark_lost(&mut existing);
+        self.mark_origins(&mut existing, plan.place == SlotServerRole::Primary);
         self.server.with(|server| server.slots = None);
         let mut created = false;
         for action in actions(existing.clone()) {
@@ -148,17 +150,6 @@ impl Slots {
 
     pub fn take_dropped_slots(&self) -> BTreeSet<String> {
         self.consumers.with(|consumers| std::mem::take(&mut consumers.dropped))
-    }
-
-    /// Whether this is a logical slot of the primary that was never declared. After a crash the primary starts as a
-    /// standby, so its slots count until another member leads.
-    fn is_operators(&self, plan: &SlotPlan, slot: &Slot) -> bool {
-        let name = &slot.name;
-        let was_declared = |record: &SlotRecord| record.permanent.contains(name) || record.declared.contains(name);
-        slot.logical
-            && (plan.place == SlotServerRole::Primary || !plan.has_leader)
-            && wanted_kind(plan, name).is_none()
-            && !self.consumers.with(|consumers| was_declared(&consumers.record))
     }
 
     /// Returns whether a new slot was created.
@@ -184,9 +175,12 @@ impl Slots {
             },
             SlotAction::Drop(name, why) => {
                 tracing::info!("Trying to drop {why}");
-                let is_operators = existing.iter().any(|slot| slot.name == name && self.is_operators(plan, slot));
-                if drop_slot(client, &name).await? && is_operators {
-                    self.consumers.with(|consumers| consumers.dropped.insert(name.clone()));
+                let is_clients = existing.iter().any(|slot| slot.name == name && is_clients(plan, slot));
+                if drop_slot(client, &name).await? {
+                    self.consumers.with(|consumers| {
+                        consumers.record.forget(&name);
+                        consumers.dropped.extend(is_clients.then(|| name.clone()));
+                    });
                 }
                 Ok(false)
             }
@@ -321,7 +315,7 @@ const NO_RESTART_LSN: &str =
 /// The slots that are not in the plan, have the wrong type, or have lost their WAL, each with its description for the
 /// log.
 fn unwanted(plan: &SlotPlan, existing: &[Slot]) -> Vec<(String, String)> {
-    let is_managed = |slot: &&Slot| !plan.ignore.iter().any(|matcher| matches(matcher, slot));
+    let is_managed = |slot: &&Slot| slot.origin == SlotOrigin::Copy || !slot.is_ignored(&plan.ignore);
     let why = |slot: &Slot| Some((slot.name.clone(), drop_reason(plan, slot)?));
     existing.iter().filter(is_managed).filter_map(why).collect()
 }
@@ -334,11 +328,16 @@ fn drop_reason(plan: &SlotPlan, slot: &Slot) -> Option<String> {
     }
     let is = kind(slot);
     match wanted_kind(plan, name) {
+        // The original is replaced in `slots/logical.rs`, if that is safe.
+        Some(_) if is_redefined(plan, slot) && may_have_originals(plan) => None,
         Some(wanted) if wanted != is => {
             Some(format!("replication slot '{name}' because value is changing from {is} to {wanted}"))
         }
         _ if plan.keep_unknown => None,
-        None if slot.logical && plan.place == SlotServerRole::Primary && is_table_copy(name) => None,
+        None if slot.logical && may_have_originals(plan) && is_table_copy(name) => None,
+        // The slot may be newer than the plan.
+        None if slot.has_wal_limit && is_clients(plan, slot) => None,
+        None if plan.place == SlotServerRole::Primary && plan.undeclared.contains_key(name) => None,
         None => Some(format!("unknown replication slot '{name}'")),
         // Keep even a lost slot: its consumer would continue from a new one without noticing the gap. A standby's
         // stays until a new copy replaces it, because the standby may be promoted first.
@@ -346,6 +345,22 @@ fn drop_reason(plan: &SlotPlan, slot: &Slot) -> Option<String> {
         Some(_) if slot.is_lost() => Some(format!("replication slot '{name}' with wal_status=lost")),
         Some(_) => None,
     }
+}
+
+/// After a crash the primary starts as a standby, so its slots count as the originals until another member leads.
+fn may_have_originals(plan: &SlotPlan) -> bool {
+    plan.place == SlotServerRole::Primary || !plan.has_leader
+}
+
+/// Whether this is the original of an undeclared slot.
+fn is_clients(plan: &SlotPlan, slot: &Slot) -> bool {
+    slot.origin == SlotOrigin::Client && may_have_originals(plan) && wanted_kind(plan, &slot.name).is_none()
+}
+
+/// Whether the plan has this logical slot with another database or plugin.
+fn is_redefined(plan: &SlotPlan, slot: &Slot) -> bool {
+    let mut wanted = plan.logical.iter().filter(|wanted| slot.logical && wanted.name == slot.name);
+    wanted.any(|wanted| logical_kind(&wanted.database, &wanted.plugin) != kind(slot))
 }
 
 /// A subscription makes such a slot for each table that it copies, and drops it afterwards. The slot is inactive during
@@ -377,21 +392,6 @@ fn wanted_kind(plan: &SlotPlan, name: &str) -> Option<String> {
 
 fn logical_kind(database: &str, plugin: &str) -> String {
     format!("logical ({plugin} in {database})")
-}
-
-/// Whether the slot has every attribute that the `ignore_slots` entry gives. A null counts as not given, so that in
-/// doubt the slot is kept.
-fn matches(matcher: &Document, slot: &Slot) -> bool {
-    let attributes = [
-        ("name", Some(slot.name.as_str())),
-        ("type", Some(if slot.logical { "logical" } else { "physical" })),
-        ("database", slot.database.as_deref()),
-        ("plugin", slot.plugin.as_deref()),
-    ];
-    attributes.into_iter().all(|(key, actual)| {
-        let given = matcher.get(key).filter(|value| !value.is_null());
-        given.is_none_or(|given| actual == Some(&scalar_text(given)))
-    })
 }
 
 /// Returns whether the slot is gone. An active slot cannot be dropped; the next HA cycle tries again.
@@ -442,7 +442,7 @@ async fn advance(client: &mut Client, name: &str, to: Lsn, place: &SlotServerRol
 mod tests {
     use super::*;
     use serde_json::{Value, json};
-    use tamada_model::LogicalSlot;
+    use tamada_model::{Document, LogicalSlot};
 
     fn matcher(value: Value) -> Document {
         match value {
@@ -497,7 +497,9 @@ mod tests {
         let existing = [logical("a", "pgoutput"), logical("cdc", "wal2json"), logical("ok", "pgoutput"), slot("x")];
         let logical = vec![wanted_logical("cdc"), wanted_logical("ok"), wanted_logical("x")];
         let plan = SlotPlan { wanted: vec![wanted("a")], logical, keep_unknown: true, ..SlotPlan::default() };
-        assert_eq!(names(&plan, &existing), ["a", "cdc", "x"]);
+        assert_eq!(names(&plan, &existing), ["a", "x"], "a primary first checks that it can create the new cdc");
+        let place = SlotServerRole::Standby { leader: None, feedback_slot: None };
+        assert_eq!(names(&SlotPlan { place, has_leader: true, ..plan }, &existing), ["a", "cdc", "x"]);
     }
 
     #[test]
@@ -561,6 +563,7 @@ mod tests {
 
     #[test]
     fn matcher_compares_only_the_given_attributes() {
+        let matches = |matcher: &Document, slot: &Slot| slot.is_ignored(std::slice::from_ref(matcher));
         assert!(matches(&matcher(json!({})), &slot("a")));
         assert!(matches(&matcher(json!({"name": "a", "plugin": null})), &slot("a")));
         assert!(!matches(&matcher(json!({"name": "a", "database": "x"})), &slot("a")));

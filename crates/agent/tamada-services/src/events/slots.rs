@@ -1,8 +1,8 @@
 //! Records the gaps that the primary finds in what its logical consumers receive. Only a new copy of the consumer's data
 //! closes a gap, and that begins with a new slot, so the event ends when the slot is dropped.
 //!
-//! A lost physical slot is replaced before `doctor` sees it, so that is recorded here too, as is the drop of a slot
-//! that the operator has made.
+//! A lost physical slot is replaced before `doctor` sees it, so that is recorded here too, as is the loss of a slot
+//! that a client has made.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -46,11 +46,22 @@ impl Service for Gaps {
                 record(shared, Kind::SlotRecreated, &slot, text, Vec::new());
             }
         }
+        for slot in shared.context.postgres.slots().take_missing_slots() {
+            // A declared slot is created again, which is reported as a gap.
+            if !layers.checked.settings.permanent_slots.contains_key(&slot) {
+                let text = format!(
+                    "the slot {slot} was not carried over to the new primary {}, so its consumer misses what it had not \
+                     read. Hint: create the slot again, and give the consumer a new copy of the data",
+                    report.name
+                );
+                record(shared, Kind::SlotNotCarriedOver, &slot, text, Vec::new());
+            }
+        }
         for slot in shared.context.postgres.slots().take_dropped_slots() {
             let text = format!(
-                "the logical slot {slot} was dropped, because it is not declared and no limit bounds its WAL, so its \
-                 consumer gets no more changes. Hint: declare it under slots, or set max_slot_wal_keep_percent; then \
-                 copy the consumer's data again"
+                "the slot {slot} was dropped, because it is not declared and no limit bounds its WAL, so its consumer \
+                 misses what it had not read. Hint: set max_slot_wal_keep_percent, or declare it under slots; then copy \
+                 the consumer's data again"
             );
             record(shared, Kind::UndeclaredSlotDropped, &slot, text, Vec::new());
         }

@@ -1,10 +1,11 @@
 //! Replication slots across failovers, cascading replication, and a member that does not stream.
 
+mod undeclared;
+
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::cluster::{TestCluster, pg_bin, wait};
-use crate::conditions::Conditions;
 use crate::dcs::DcsKind;
 use crate::processes::signal;
 
@@ -58,32 +59,6 @@ fn a_logical_consumer_misses_nothing_in_a_failover() {
     cluster.start(0);
     cluster.wait_for_cluster(1);
     wait("the old primary has the slot, too", || has_slot(&cluster, 0));
-}
-
-#[test]
-#[ignore = "make test-all"]
-fn an_undeclared_slot_keeps_its_changes_through_a_crash_and_is_an_event_without_a_limit() {
-    let mut cluster = TestCluster::new(DcsKind::Etcd, 2);
-    cluster.start(0);
-    cluster.wait_for_cluster(0);
-    let parameters = json!({"parameters": {"wal_level": "logical"}});
-    cluster.configure_and_restart(0, &json!({"postgresql": parameters, "max_slot_wal_keep_percent": 25}));
-    cluster.start(1);
-    cluster.wait_for_cluster(1);
-    let sql = |query: &str| cluster.sql(0, query).expect("the primary is writable");
-    sql("select pg_create_logical_replication_slot('cdc', 'test_decoding')");
-    sql("create table t (n int); insert into t values (1)");
-    wait("doctor names the slot", || cluster.output("doctor").find("the logical slot cdc exists only on a"));
-
-    let crashed = cluster.postmaster(0);
-    cluster.kill_postgres(0);
-    wait("it has restarted", || cluster.postmaster(0).filter(|pid| Some(*pid) != crashed));
-    wait("it is the primary", || cluster.sql(0, "insert into t values (2)").ok());
-    assert_eq!(consume(&cluster, 0), Ok(vec![1, 2]));
-
-    cluster.configure(0, &json!({"max_slot_wal_keep_percent": 0}));
-    cluster.event("of the drop", |event| event["kind"] == "undeclared-slot-dropped" && event["subject"] == "cdc");
-    assert_eq!(has_slot(&cluster, 0), None);
 }
 
 #[test]

@@ -205,6 +205,7 @@ pub fn member(setup: &Setup, state: &AgentState, seen: &Observation, job: &JobVi
         pending_restart: !facts.pending_restart.is_empty(),
         pending_restart_reason: facts.pending_restart.clone(),
         scheduled_restart: state.scheduled_restart.clone(),
+        copies_slots: state.slot_restart.announced.is_some(),
         discarded: facts.discarded,
         databases: facts.databases,
         agent_stop: state.postgres.agent_stop.clone(),

@@ -148,6 +148,7 @@ impl Agent {
     }
 
     fn track_slot_copies(&mut self, postgres: &PostgresFacts, now: Now) {
+        self.state.slot_restart.expire(now.mono);
         if postgres.copied_slots.as_ref().is_some_and(|slots| *slots == CopiedSlots::default()) {
             self.state.slot_copies.backoff.take_if(|copies| copies.next() <= now.mono);
         }
@@ -549,7 +550,7 @@ impl Agent {
         if let Job::Clone { .. } | Job::Reinitialize { .. } | Job::Rewind { .. } | Job::Pitr(_) | Job::Upgrade(_) = job
             && !matches!(end, JobEnd::Deferred(_))
         {
-            self.state.slot_copies = SlotCopies::default();
+            (self.state.slot_copies, self.state.slot_restart) = Default::default();
         }
         match job {
             Job::Bootstrap => {
@@ -607,6 +608,9 @@ impl Agent {
             Job::CopySlots { .. } if matches!(end, JobEnd::Deferred(_)) => {
                 self.state.postgres.was_running = true;
                 self.state.slot_copies.backoff = self.state.slot_copies.backoff.map(CopyBackoff::one_less);
+                if self.state.slot_restart.announced.is_some() {
+                    self.state.slot_restart = Default::default();
+                }
             }
             Job::CopySlots { .. }
             | Job::StartPrimary { .. }

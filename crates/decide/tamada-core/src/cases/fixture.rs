@@ -173,6 +173,13 @@ impl Fixture {
             ("logical", "slots") => {
                 self.cluster.status.logical_slots = tokens.rest().split(", ").map(Into::into).collect();
             }
+            ("undeclared", kind @ ("physical" | "logical")) => {
+                let slot = match kind {
+                    "physical" => tamada_model::PermanentSlot::Physical { cluster_type: None },
+                    _ => tamada_model::PermanentSlot::Logical { database: "shop".into(), plugin: "pgoutput".into() },
+                };
+                self.cluster.status.undeclared_slots.insert(tokens.word().into(), slot);
+            }
             ("kept", "slots") => self.cluster.status.retain_slots = tokens.rest().split(", ").map(Into::into).collect(),
             ("roster", "") => self.cluster.roster = Some(versioned(parse::roster(&mut tokens))),
             ("sync", "") => self.cluster.sync = parse::sync(&mut tokens),

@@ -500,6 +500,10 @@ fn instants(tokens: &mut Tokens<'_>, state: &mut AgentState, now: Now) -> bool {
         state.start.since = ago(tokens);
     } else if tokens.eat("start timeout") {
         state.start.timeout = Some(tokens.seconds());
+    } else if tokens.eat("slot restart announced") {
+        state.slot_restart.announced = ago(tokens);
+    } else if tokens.eat("restarted for slots") {
+        state.slot_restart.last = ago(tokens);
     } else if tokens.eat("slots copied") {
         let count = tokens.number() as u32;
         assert!(tokens.eat("times, last"), "slots were copied `2 times, last 30 s ago`");

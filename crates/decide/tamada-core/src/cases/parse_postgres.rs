@@ -283,12 +283,24 @@ impl LocalPostgres {
             let name = tokens.word().to_owned();
             let restart_lsn = tokens.eat("from").then(|| tokens.lsn());
             self.live.slots.push(Slot { name, restart_lsn, ..Slot::default() });
+        } else if tokens.eat("by a client") {
+            self.live.slots.last_mut().expect("this follows a slot").origin = tamada_model::SlotOrigin::Client;
+        } else if tokens.eat("with a WAL limit") {
+            self.live.slots.iter_mut().for_each(|slot| slot.has_wal_limit = true);
         } else if tokens.eat("failover slot") {
             self.live.failover_slots.push(tokens.word().to_owned());
         } else if tokens.eat("logical slot") {
             let name = tokens.word().to_owned();
+            let (database, plugin) = (Some("shop".into()), Some("pgoutput".into()));
             let confirmed_flush_lsn = tokens.eat("from").then(|| tokens.lsn());
-            self.live.slots.push(Slot { name, logical: true, confirmed_flush_lsn, ..Slot::default() });
+            self.live.slots.push(Slot {
+                name,
+                logical: true,
+                confirmed_flush_lsn,
+                database,
+                plugin,
+                ..Slot::default()
+            });
         } else {
             return false;
         }
@@ -662,6 +674,8 @@ fn member_fields(tokens: &mut Tokens<'_>, record: &mut Member) -> bool {
     } else if tokens.eat("lacks library") {
         let equivalence = std::sync::Arc::make_mut(record.equivalence.get_or_insert_default());
         equivalence.differences.push(format!("lacks the library {}", tokens.word()));
+    } else if tokens.eat("copies_slots") {
+        record.copies_slots = true;
     } else if tokens.eat("held_slots") {
         record.supports_held_slots = true;
     } else if tokens.eat("without api") {

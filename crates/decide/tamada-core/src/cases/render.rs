@@ -210,7 +210,8 @@ fn status(status: &Status) -> String {
         false => format!(", logical [{}]", status.logical_slots.join(", ")),
     };
     let (slots, kept) = (slots.join(", "), status.retain_slots.join(", "));
-    format!("at {}, slots [{slots}], kept [{kept}]{logical}{switchback}", status.optime)
+    let undeclared: String = status.undeclared_slots.keys().map(|name| format!(", undeclared {name}")).collect();
+    format!("at {}, slots [{slots}], kept [{kept}]{logical}{undeclared}{switchback}", status.optime)
 }
 
 pub fn command(command: &Command) -> String {

@@ -1,9 +1,11 @@
 //! Plans the replication slots that this member keeps for other members. Permanent slots are in `slots/permanent.rs`,
-//! and the positions that the leader publishes in `slots/publish.rs`.
+//! those that clients have made in `slots/undeclared.rs`, and the positions that the leader publishes in
+//! `slots/publish.rs`.
 
 mod permanent;
 mod publish;
 mod survival;
+mod undeclared;
 mod when_to_copy;
 
 use std::collections::BTreeMap;
@@ -23,7 +25,7 @@ use publish::may_advance_to;
 pub use permanent::configuration_errors;
 pub use publish::{current_member_slots, is_status_due, positions, status};
 pub use survival::{lost_by_promotion, must_survive};
-pub use when_to_copy::{copy, unproven};
+pub use when_to_copy::{copy, turn, unproven};
 
 /// `None` if `/config` is missing, or if slots are disabled and none exist.
 pub fn plan(view: &View<'_>, cluster: &Cluster) -> Option<Arc<SlotPlan>> {
@@ -43,6 +45,7 @@ pub fn plan(view: &View<'_>, cluster: &Cluster) -> Option<Arc<SlotPlan>> {
     permanent::physical(view, cluster, &mut wanted);
     plan.logical = permanent::logical(view, cluster, &wanted);
     plan.wanted = wanted.into_values().collect();
+    plan.undeclared = undeclared::slots(view, cluster);
     plan.feedback = permanent::needs_feedback(view, cluster);
     plan.failover_slots = survival::failover_slots(view, cluster);
     plan.lost = survival::lost(view, cluster);

@@ -612,7 +612,7 @@ impl<'a> SuccessorQuery<'a> {
 pub fn find_successors(view: &View<'_>, cluster: &Cluster, wanted: SuccessorQuery<'_>) -> Successors {
     // Slots count only before PostgreSQL is stopped. A manual failover accepts their loss.
     let keeps_slots = wanted.kind == FailoverKind::Switchover && wanted.must_have.is_none();
-    let slots = slots::must_survive(view).filter(|_| keeps_slots).unwrap_or_default();
+    let slots = slots::must_survive(view, cluster).filter(|_| keeps_slots).unwrap_or_default();
     let rule = CandidateRule { slots: &slots, ..candidate_rule(view, cluster, wanted.must_have) };
     let mut candidates: Members = cluster.members.clone();
     candidates.retain(|name, member| {

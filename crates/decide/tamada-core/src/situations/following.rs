@@ -302,6 +302,9 @@ fn steady_state(view: &View<'_>, cluster: &Cluster, reason: Reason) -> Step {
         (stale_history_file(view) == Some(StaleHistoryFile::Blocks)).then_some(Housekeeping::MoveHistoryFilesAside),
     );
     if let Some(plan) = plan {
+        if let Some(turn) = slots::turn(view, cluster, &plan) {
+            decision = decision.update(turn);
+        }
         decision = decision.with_task(Housekeeping::SyncSlots(plan)).notes(slots::configuration_errors(view, cluster));
     }
     if !view.postgres().callback_called && view.live().is_some() {

@@ -57,6 +57,7 @@ fn read_field(member: &mut Member, key: &str, value: Value) {
         "upgrade" => member.supports_upgrade = truthy(&value),
         "fast_failover" => member.supports_fast_failover = truthy(&value),
         "switchback" => member.supports_switchback = truthy(&value),
+        "copies_slots" => member.copies_slots = truthy(&value),
         "held_slots" => member.supports_held_slots = truthy(&value),
         "outdated_sync" => member.outdated_sync = value.as_str().map(tamada_model::KeyVersion::new),
         "agent" => member.agent = read(&value),
@@ -145,6 +146,7 @@ fn put_member(member: &Member, fields: &mut ObjectWriter) {
     fields.put_flag("fast_failover", member.supports_fast_failover);
     fields.put_flag("switchback", member.supports_switchback);
     fields.put_flag("held_slots", member.supports_held_slots);
+    fields.put_flag("copies_slots", member.copies_slots);
     fields.put_some("outdated_sync", member.outdated_sync.as_ref().map(tamada_model::KeyVersion::as_str));
     fields.put_some("agent", member.agent);
     fields.put_some("agent_stop", member.agent_stop.as_ref());

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 use tamada_model::formats::{read, read_entries};
 use tamada_model::{
-    Document, FailoverRequest, FastFailover, HistoryEntry, KeyVersion, LeaderTimeline, Lsn, MemberName, Site, Status,
-    SyncState, TimelineFingerprint, WalPoint,
+    Document, FailoverRequest, FastFailover, HistoryEntry, KeyVersion, LeaderTimeline, Lsn, MemberName, PermanentSlot,
+    Site, Status, SyncState, TimelineFingerprint, WalPoint,
 };
 
 use crate::json::ObjectWriter;
@@ -29,6 +29,7 @@ fn read_status_field(status: &mut Status, key: &str, value: Value) {
         "retain_slots" => status.retain_slots = parse_names(&value),
         "lost_slots" => status.lost_slots = parse_names(&value),
         "logical_slots" => status.logical_slots = parse_names(&value),
+        "undeclared_slots" => status.undeclared_slots = parse_slots(&value),
         "timeline" => status.timeline = read(&value),
         "origin" => status.fingerprint = parse_fingerprint(&value),
         "archived_timeline" => status.archived_timeline = read(&value),
@@ -49,6 +50,8 @@ pub fn status_json(status: &Status) -> String {
         object.put_some("retain_slots", (!retained.is_empty()).then_some(retained));
         object.put_some("lost_slots", (!status.lost_slots.is_empty()).then_some(&status.lost_slots));
         object.put_some("logical_slots", (!status.logical_slots.is_empty()).then_some(&status.logical_slots));
+        let undeclared = &status.undeclared_slots;
+        object.put_some("undeclared_slots", (!undeclared.is_empty()).then(|| slots_object(undeclared)));
         object.put_some("timeline", status.timeline);
         object.put_some("origin", status.fingerprint.map(fingerprint_object));
         object.put_some("archived_timeline", status.archived_timeline);
@@ -85,6 +88,23 @@ pub(crate) fn parse_fingerprint(value: &Value) -> Option<TimelineFingerprint> {
     let timeline = read(value.get("timeline")?)?;
     let checksum = u32::from_str_radix(value.get("checksum")?.as_str()?, 16).ok()?;
     Some(TimelineFingerprint { timeline, checksum })
+}
+
+/// Slots by name, in the form that they have in the configuration.
+fn slots_object(slots: &BTreeMap<String, PermanentSlot>) -> Value {
+    let entry = |slot: &PermanentSlot| match slot {
+        PermanentSlot::Logical { database, plugin } => json!({"database": database, "plugin": plugin}),
+        PermanentSlot::Physical { .. } => json!({}),
+    };
+    slots.iter().map(|(name, slot)| (name.clone(), entry(slot))).collect()
+}
+
+fn parse_slots(value: &Value) -> BTreeMap<String, PermanentSlot> {
+    let slot = |entry: &Value| match read(&entry["database"]).zip(read(&entry["plugin"])) {
+        Some((database, plugin)) => PermanentSlot::Logical { database, plugin },
+        None => PermanentSlot::Physical { cluster_type: None },
+    };
+    value.as_object().into_iter().flatten().map(|(name, entry)| (name.clone(), slot(entry))).collect()
 }
 
 fn parse_names(value: &Value) -> Vec<String> {

@@ -37,15 +37,15 @@ impl Configurator {
             let problem = format!("{SETTING} needs the version of PostgreSQL, and `postgres --version` has failed");
             problems.insert(SETTING.to_owned(), problem);
         }
+        if syncs && self.connector.major() >= PgMajor::of(17) {
+            parameters.entry(SLOT_SYNC.to_owned()).or_insert_with(|| "on".to_owned());
+        }
         if !release.is_some_and(is_supported) {
             return;
         }
         if let Some(mut names) = parameters.get(SYNC_NAMES).filter(|_| manages).map(|names| SyncNames::parse(names)) {
             self.resolve_aliases(&mut names);
             parameters.insert(STANDBY_SLOTS.to_owned(), names.slots());
-        }
-        if syncs {
-            parameters.entry(SLOT_SYNC.to_owned()).or_insert_with(|| "on".to_owned());
         }
     }
 

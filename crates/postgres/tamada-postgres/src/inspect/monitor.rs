@@ -1,7 +1,8 @@
 //! The monitoring query: one round trip for everything that an HA cycle needs from a running server.
 
 use tamada_model::{
-    Live, LocalWal, PgMajor, RecoveryStatus, Slot, Standby, SyncCommits, SyncNames, Synchronous, WalReceiver, WalSender,
+    Live, LocalWal, PgMajor, RecoveryStatus, Slot, SlotOrigin, Standby, SyncCommits, SyncNames, Synchronous,
+    WalReceiver, WalSender,
 };
 use tamada_pg_client::{Client, Row, Rows};
 
@@ -76,16 +77,12 @@ SELECT pid, usename, application_name, client_addr, state, sync_state, sync_prio
        (SELECT bool_or(slot_type = 'logical') FROM pg_replication_slots WHERE active_pid = pid)
   FROM pg_stat_replication;";
 
-/// Omits the slots that PostgreSQL's own slot synchronization manages on a standby.
 fn slots_sql(major: PgMajor) -> String {
-    let (failover, synced) = match major >= PgMajor::of(17) {
-        true => ("failover, synced", " AND NOT (failover AND synced AND pg_is_in_recovery())"),
-        false => ("false, false", ""),
-    };
+    let failover = if major >= PgMajor::of(17) { "failover, synced" } else { "false, false" };
     format!(
         "SELECT slot_name, slot_type, active, xmin, catalog_xmin, restart_lsn, confirmed_flush_lsn, database, plugin, \
          wal_status, {failover}, current_setting('max_slot_wal_keep_size') <> '-1' \
-         FROM pg_replication_slots WHERE NOT temporary{synced}"
+         FROM pg_replication_slots WHERE NOT temporary"
     )
 }
 
@@ -179,12 +176,15 @@ fn slots_from(rows: &Rows) -> Vec<Slot> {
         synced: row.boolean(11),
         permanent: false,
         has_wal_limit: row.boolean(12),
+        origin: SlotOrigin::default(),
     };
     rows.iter().map(slot).collect()
 }
 
-/// Queries only the slots.
+/// Queries only the slots. Omits those that PostgreSQL's own slot synchronization manages on a standby.
 pub(crate) async fn slots(client: &mut Client) -> Result<Vec<Slot>, PgError> {
-    let sets = client.query(&slots_sql(client.version.major())).await?;
+    let major = client.version.major();
+    let synced = if major >= PgMajor::of(17) { " AND NOT (failover AND synced AND pg_is_in_recovery())" } else { "" };
+    let sets = client.query(&format!("{}{synced}", slots_sql(major))).await?;
     Ok(sets.first().map(slots_from).unwrap_or_default())
 }

@@ -1,5 +1,9 @@
 //! Copies the leader's logical slots to a standby. PostgreSQL reads slot files only at startup, so this needs a
 //! restart; all checks are made before it.
+//!
+//! A synchronous standby confirms no commits while it is down, so it writes its buffers before the shutdown.
+
+use std::time::Duration;
 
 use tamada_model::{JobEnd, LogicalSlot, State, UpstreamMember};
 
@@ -9,8 +13,14 @@ use crate::callbacks::Callback;
 use crate::slots::slot_files::{self, SlotFiles};
 use crate::{PgError, Postgres};
 
+const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(60);
+
 impl Postgres {
     pub(super) async fn copy_slots(&self, from: &UpstreamMember, slots: &[LogicalSlot], handle: &JobHandle) -> Outcome {
+        tokio::select! {
+            () = self.prepare_stop(Some(CHECKPOINT_TIMEOUT), async {}) => {}
+            () = handle.cancel.cancelled() => return Ok(not_now(from, "the copy was cancelled")),
+        }
         let copies = match self.read_copies(from, slots).await {
             Ok(copies) if copies.is_empty() => return Ok(not_now(from, "it has none of the configured slots")),
             Ok(copies) => copies,

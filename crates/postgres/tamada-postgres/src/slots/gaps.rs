@@ -145,7 +145,10 @@ impl GapWatch {
 impl Slots {
     pub(crate) fn record_published_slots(&self, cluster: &Cluster) {
         let is_own = cluster.leader_name() == Some(&self.config.get().name);
-        self.consumers.with(|consumers| consumers.watch.observe(&cluster.status, is_own));
+        self.consumers.with(|consumers| {
+            consumers.watch.observe(&cluster.status, is_own);
+            consumers.succession.published = Some(cluster.status.clone());
+        });
     }
 
     /// One round. It sends a query only while a consumer is awaited, and returns whether it has found a gap.

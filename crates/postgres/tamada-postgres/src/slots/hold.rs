@@ -3,16 +3,18 @@
 //! PostgreSQL holds back only the consumers of slots with `failover`, so the primary's agent sets that flag. The agents
 //! still copy such a slot themselves: unlike PostgreSQL's copy, theirs needs no running consumer, and reaches cascading
 //! replicas. The flag is in the copied file, so it applies from the moment of a promotion.
+//!
+//! An undeclared slot gets the flag in any mode, so that PostgreSQL copies it and no standby has to restart.
 
 use std::convert::Infallible;
 use std::time::Duration;
 
 use postgres_protocol::escape::{escape_identifier, escape_literal};
-use tamada_model::{Live, PgMajor, Slot, SlotPlan};
+use tamada_model::{PgMajor, Slot, SlotPlan};
 use tamada_os::clock::Deadline;
 use tamada_pg_client::Client;
 
-use super::{SlotRecord, Slots, is_table_copy};
+use super::Slots;
 use crate::PgError;
 use crate::connect::StatementTimeout;
 
@@ -32,15 +34,22 @@ impl Slots {
         let name = &slot.name;
         let backs_off =
             self.slot_copies(|copies| copies.hold_retries.get(name).is_some_and(|retry| !retry.has_passed()));
+        let is_wanted = match plan.undeclared.contains_key(name) {
+            true => self.connector.major() >= PgMajor::of(17),
+            false => self.sets_failover(plan),
+        };
         // A slot without a position is still being created.
-        if slot.failover || slot.confirmed_flush_lsn.is_none() || backs_off || !self.sets_failover(plan) {
+        if slot.failover || slot.confirmed_flush_lsn.is_none() || backs_off || !is_wanted {
             return;
         }
         match self.set_failover(name).await {
             Ok(()) => {
                 // With the old list, the next round would wait for the slot again, which its consumer has taken back.
                 self.server.with(|server| server.slots = None);
-                tracing::info!("the consumer of the logical slot {name} now waits for the standbys");
+                match self.configurator.holds_consumers() {
+                    true => tracing::info!("the consumer of the logical slot {name} now waits for the standbys"),
+                    false => tracing::info!("the logical slot {name} is now a failover slot"),
+                }
             }
             Err(error) => {
                 self.slot_copies(|copies| copies.hold_retries.insert(name.clone(), Deadline::after(RETRY)));
@@ -72,53 +81,6 @@ impl Slots {
                 .await?;
         }
         altered
-    }
-
-    /// A slot that has left `slots` stays in the record until it is gone. It would otherwise pass for a slot that the
-    /// operator has made, and be kept.
-    pub(super) fn record_permanent_slots(&self, plan: &SlotPlan) {
-        let are_ours = self.connector.major() >= PgMajor::of(17)
-            && (self.configurator.holds_consumers() || !self.has_native_slot_sync());
-        let slots = self.server.with(|server| server.slots.clone());
-        let exists = |name: &String| {
-            plan.failover_slots.contains(name)
-                || slots.as_ref().is_none_or(|slots| slots.iter().any(|slot| slot.name == *name))
-        };
-        self.consumers.with(|consumers| {
-            let SlotRecord { permanent, declared, .. } = &mut consumers.record;
-            for names in [&mut *permanent, &mut *declared] {
-                names.retain(|name| exists(name) && !plan.logical.iter().any(|slot| slot.name == *name));
-            }
-            let names = if are_ours { permanent } else { declared };
-            names.extend(plan.logical.iter().map(|slot| slot.name.clone()));
-        });
-    }
-
-    pub(super) fn mark_permanent(&self, slots: &mut [Slot], is_primary: bool) {
-        let are_ours = is_primary || !self.has_native_slot_sync();
-        self.consumers.with(|consumers| {
-            for slot in slots {
-                slot.permanent = are_ours && slot.failover && consumers.record.permanent.contains(&slot.name);
-            }
-        });
-    }
-
-    /// Called with the result of each probe.
-    pub(crate) fn observe_slots(&self, live: &mut Live) {
-        let is_primary = live.is_primary();
-        self.mark_lost(&mut live.slots);
-        self.mark_permanent(&mut live.slots, is_primary);
-        live.failover_slots.retain(|name| !live.slots.iter().any(|slot| slot.permanent && slot.name == *name));
-        self.consumers.with(|consumers| {
-            consumers.watch.was_standby |= !is_primary;
-            consumers.native.has_synced_slot = match is_primary {
-                true => live.slots.iter().any(|slot| slot.synced),
-                false => !live.failover_slots.is_empty(),
-            };
-        });
-        // Such a slot inherits its subscription's `failover`, and is gone after the copy. It must not turn PostgreSQL's
-        // copying on, for which the standbys would drop their copies of the permanent slots.
-        live.failover_slots.retain(|name| !is_table_copy(name));
     }
 }
 

@@ -7,8 +7,8 @@
 use postgres_protocol::escape::escape_literal;
 use rustix::process::{Pid, Signal, kill_process};
 use tamada_model::{
-    CopiedSlots, LogicalSlot, Lsn, PendingConfiguration, Slot, SlotPlan, SlotServerRole, Timeline, UpstreamMember,
-    WalBytes,
+    CopiedSlots, LogicalSlot, Lsn, PendingConfiguration, PermanentSlot, Slot, SlotOrigin, SlotPlan, SlotServerRole,
+    Timeline, UpstreamMember, WalBytes,
 };
 use tamada_pg_client::{Client, ClientError};
 
@@ -42,6 +42,13 @@ impl Slots {
     }
 
     async fn sync_permanent_slots(&self, plan: &SlotPlan, existing: Option<Vec<Slot>>) -> Result<bool, PgError> {
+        if plan.place == SlotServerRole::Primary && !plan.keep_unknown {
+            for slot in existing.iter().flatten().filter(|slot| plan.undeclared.contains_key(&slot.name)) {
+                if slot.logical && !slot.is_lost() {
+                    self.hold_consumer(plan, slot).await;
+                }
+            }
+        }
         if plan.logical.is_empty() {
             self.slot_copies(|copies| copies.refused.clear());
             self.slot_copies(|copies| copies.proofs.discard_proofs());
@@ -95,6 +102,9 @@ impl Slots {
                     self.warn_about_slot(&wanted.name, &text);
                 }
                 None => created |= self.create_logical_slot(plan, wanted, &mut refused).await?,
+                Some(slot) if super::is_redefined(plan, slot) => {
+                    self.drop_redefined(slot, wanted, &mut refused).await?
+                }
                 Some(slot) if slot.is_lost() => {
                     self.slot_copies(|copies| copies.seen_lost.insert(wanted.name.clone()));
                     self.warn_about_slot(&wanted.name, &lost_warning(&wanted.name));
@@ -105,6 +115,36 @@ impl Slots {
         }
         self.slot_copies(|copies| copies.refused = refused);
         Ok(created)
+    }
+
+    /// Drops a slot whose entry has another database or plugin now. The slot and its unread changes stay if the new one
+    /// could not be created, or if the entry never described it.
+    async fn drop_redefined(
+        &self,
+        slot: &Slot,
+        wanted: &LogicalSlot,
+        refused: &mut PendingConfiguration,
+    ) -> Result<(), PgError> {
+        let (name, is) = (&slot.name, super::kind(slot));
+        let new = PermanentSlot::Logical { database: wanted.database.clone(), plugin: wanted.plugin.clone() };
+        let mut client = self.connector.connect_locally("slots", StatementTimeout::Short).await?;
+        let obstacle = match slot.origin {
+            SlotOrigin::Client => Some(format!("a client has made the slot {name}")),
+            SlotOrigin::Managed | SlotOrigin::Copy => {
+                self.slot_obstacle(&mut client, name, &new, &self.config.get()).await?
+            }
+        };
+        if let Some(obstacle) = obstacle {
+            let reason = format!("{obstacle}, so it stays {is}; correct slots.{name}, or drop the slot");
+            self.warn_about_slot(name, &reason);
+            refused.insert(format!("slots.{name}"), reason);
+            return Ok(());
+        }
+        let to = super::logical_kind(&wanted.database, &wanted.plugin);
+        tracing::info!("Trying to drop replication slot '{name}' because value is changing from {is} to {to}");
+        super::drop_slot(&mut client, name).await?;
+        self.server.with(|server| server.slots = None);
+        Ok(())
     }
 
     async fn create_logical_slot(
@@ -232,6 +272,14 @@ impl Slots {
             let ours = find(&here, &slot.name).filter(|ours| !ours.is_lost());
             let usable = ours.filter(|_| !self.slot_copies(|copies| copies.is_unusable(&slot.name)));
             match (usable, find(&leaders, &slot.name)) {
+                // The primary is about to set `failover` on an undeclared slot.
+                (None, Some(_))
+                    if plan.undeclared.contains_key(&slot.name)
+                        && self.has_native_slot_sync()
+                        && find(&here, &slot.name).is_none() =>
+                {
+                    continue;
+                }
                 (_, Some(theirs)) if theirs.failover && self.has_native_slot_sync() => {
                     // PostgreSQL does not copy a slot while another one has its name.
                     if let Some(copy) = find(&here, &slot.name).filter(|copy| copy.logical) {

@@ -1,9 +1,9 @@
 //! PostgreSQL's own copying of failover slots, from version 17: when it runs, and when its worker has to be ended.
 //!
 //! It costs each standby a process, a connection to the primary and `hot_standby_feedback`, so the agent turns it on
-//! only for a slot that the agent cannot copy. PostgreSQL then copies every slot with `failover`, permanent ones too.
+//! only for a slot that a client has made. PostgreSQL then copies every slot with `failover`, permanent ones too.
 
-use tamada_model::SlotPlan;
+use tamada_model::{PgMajor, SlotPlan};
 
 use super::Slots;
 use crate::PgError;
@@ -28,12 +28,15 @@ pub(crate) struct NativeSync {
 impl Slots {
     /// Once on, it stays on while one of its copies exists, because nothing else can advance or drop that.
     pub(super) fn needs_native_sync(&self, plan: &SlotPlan) -> bool {
-        let (may_start, is_on) =
-            (self.configurator.holds_consumers() && !plan.is_indirect, self.configurator.derives_native_sync());
+        let has_undeclared = self.connector.major() >= PgMajor::of(17)
+            && plan.logical.iter().any(|slot| plan.undeclared.contains_key(&slot.name));
+        let may_start = (has_undeclared || self.configurator.holds_consumers()) && !plan.is_indirect;
+        let is_on = self.configurator.derives_native_sync();
         self.consumers.with(|consumers| {
             let native = &mut consumers.native;
             native.is_indirect = plan.is_indirect;
-            let is_needed = plan.failover_slots.iter().any(|name| !consumers.record.permanent.contains(name))
+            let is_needed = has_undeclared
+                || plan.failover_slots.iter().any(|name| !consumers.record.permanent.contains(name))
                 || native.leader_has_synced_slot && !plan.logical.is_empty();
             may_start && is_needed || is_on && native.has_synced_slot
         })

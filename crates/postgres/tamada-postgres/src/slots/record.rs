@@ -1,4 +1,4 @@
-//! What a restarted agent needs to know about logical slots, and PostgreSQL does not record. The file exists only while
+//! What a restarted agent needs to know about slots, and PostgreSQL does not record. The file exists only while
 //! there is something to record.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,8 +17,10 @@ const FILE: &str = "tamada.slots.json";
 pub struct SlotRecord {
     /// The failover slots that are, or were until now, permanent slots. Other failover slots are never dropped.
     pub(super) permanent: BTreeSet<String>,
-    /// The other logical slots that are, or were until now, in `slots`.
+    /// The other slots that are, or were until now, a member's or in `slots`.
     pub(super) declared: BTreeSet<String>,
+    /// The slots that stand in for undeclared slots of the primary.
+    pub(super) copies: BTreeSet<String>,
     /// The slots whose consumers have not connected to this primary yet.
     pub(super) awaited: BTreeMap<String, Start>,
 }
@@ -34,6 +36,7 @@ impl SlotRecord {
         Self {
             permanent: serde_json::from_value(stored["permanent"].clone()).unwrap_or_default(),
             declared: serde_json::from_value(stored["declared"].clone()).unwrap_or_default(),
+            copies: serde_json::from_value(stored["copies"].clone()).unwrap_or_default(),
             awaited: awaited.collect(),
         }
     }
@@ -45,8 +48,10 @@ impl SlotRecord {
         };
         let awaited: Map<_, _> = self.awaited.iter().map(|(name, at)| (name.clone(), start(at))).collect();
         let mut stored = json!({"permanent": self.permanent, "awaited": awaited});
-        if !self.declared.is_empty() {
-            stored["declared"] = json!(self.declared);
+        for (key, names) in [("declared", &self.declared), ("copies", &self.copies)] {
+            if !names.is_empty() {
+                stored[key] = json!(names);
+            }
         }
         stored.to_string()
     }
@@ -65,6 +70,7 @@ impl Slots {
             if !std::mem::replace(&mut consumers.has_read_record, true) {
                 stored.permanent.append(&mut consumers.record.permanent);
                 stored.declared.append(&mut consumers.record.declared);
+                stored.copies.append(&mut consumers.record.copies);
                 stored.awaited.append(&mut consumers.record.awaited);
                 consumers.record = stored;
             }
@@ -101,11 +107,12 @@ mod tests {
 
     #[test]
     fn a_record_is_read_back_and_a_damaged_one_is_empty() {
-        let text = br#"{"permanent": ["a"], "declared": ["d"],
+        let text = br#"{"permanent": ["a"], "declared": ["d"], "copies": ["e"],
             "awaited": {"a": {"fork": "0/10"}, "b": {"created": "0/20"}, "c": 1}}"#;
         let record = SlotRecord {
             permanent: ["a".to_owned()].into(),
             declared: ["d".to_owned()].into(),
+            copies: ["e".to_owned()].into(),
             awaited: [("a".into(), Start::Fork(Lsn::new(16))), ("b".into(), Start::Created(Lsn::new(32)))].into(),
         };
         assert_eq!(SlotRecord::parse(text), record);

@@ -83,7 +83,7 @@ impl Slots {
         settings.permanent_slots.clone().into_iter().filter(|slot| settings.use_slots && is_wanted(slot)).collect()
     }
 
-    async fn slot_obstacle(
+    pub(super) async fn slot_obstacle(
         &self,
         client: &mut Client,
         name: &str,

@@ -160,7 +160,7 @@ async fn logical_slot_replaces_a_physical_one_of_the_same_name() {
 }
 
 #[tokio::test]
-async fn the_operators_logical_slot_stays_where_its_wal_is_limited() {
+async fn a_clients_slots_stay_where_their_wal_is_limited() {
     let node = Node::primary_with("a", |config, _| decoding(config)).await;
     node.sql("CREATE DATABASE shop").await;
     let limit = async |size: &str| {
@@ -169,29 +169,61 @@ async fn the_operators_logical_slot_stays_where_its_wal_is_limited() {
         let is_limited = |slot: &Slot| slot.has_wal_limit == (size != "-1");
         node.until("it applies", |facts| facts.probe.live().unwrap().slots.iter().any(is_limited)).await;
     };
-    node.keep_slots(&SlotPlan { logical: vec![cdc(None)], ..SlotPlan::default() }).await;
-    node.sql("SELECT pg_create_logical_replication_slot('own', 'pgoutput')").await;
-    node.sql("SELECT pg_create_physical_replication_slot('physical')").await;
+    let create = async || {
+        node.sql("SELECT pg_create_logical_replication_slot('own', 'pgoutput')").await;
+        node.sql("SELECT pg_create_physical_replication_slot('physical')").await;
+    };
+    let wanted = vec![wanted("b", SlotConsumer::Here, None)];
+    node.keep_slots(&SlotPlan { wanted, logical: vec![cdc(None)], ..SlotPlan::default() }).await;
+    create().await;
     limit("1GB").await;
 
-    // The slot `cdc` has left the configuration while the agent was down.
+    // The member `b` and the slot `cdc` have left while the agent was down.
     let agent = node.restarted_agent().await;
     agent.probe(tamada_postgres::ProbeOptions { leader_timeline: None, timeout: TIMEOUT }).await;
     agent.slots().sync_slots(&SlotPlan::default()).await.unwrap();
-    assert_eq!((names(&node).await.as_str(), agent.slots().take_dropped_slots().len()), ("own", 0));
+    assert_eq!((names(&node).await.as_str(), agent.slots().take_dropped_slots().len()), ("own physical", 0));
 
     let place = SlotServerRole::Standby { leader: None, feedback_slot: None };
     let after_crash = SlotPlan { place, ..SlotPlan::default() };
     node.keep_slots(&after_crash).await;
-    assert_eq!(names(&node).await, "own");
-    node.keep_slots(&SlotPlan { has_leader: true, ..after_crash }).await;
-    assert_eq!(names(&node).await, "", "nothing would advance it under another leader");
+    assert_eq!(names(&node).await, "own physical");
 
-    node.sql("SELECT pg_create_logical_replication_slot('own', 'pgoutput')").await;
+    let changes = node.postgres.slots().changes().unwrap();
+    changes.watch().await.unwrap();
+    node.keep_slots(&SlotPlan { has_leader: true, ..after_crash }).await;
+    assert_eq!(names(&node).await, "", "nothing would advance them under another leader");
+    tokio::time::timeout(TIMEOUT, changes.next()).await.expect("a drop is noticed").unwrap();
+
+    create().await;
     limit("-1").await;
     node.keep_slots(&SlotPlan::default()).await;
     assert_eq!(names(&node).await, "");
-    assert_eq!(Vec::from_iter(node.postgres.slots().take_dropped_slots()), ["own"]);
+    assert_eq!(Vec::from_iter(node.postgres.slots().take_dropped_slots()), ["own", "physical"]);
+}
+
+#[tokio::test]
+async fn a_wrong_entry_costs_a_slot_none_of_its_changes() {
+    let node = Node::primary_with("a", |config, _| decoding(config)).await;
+    node.sql("CREATE DATABASE shop").await;
+    let shop = node.connect_to("shop").await;
+    shop.batch_execute("SELECT pg_create_logical_replication_slot('cdc', 'test_decoding')").await.unwrap();
+    shop.batch_execute("CREATE TABLE t (n int); INSERT INTO t VALUES (1)").await.unwrap();
+    let declare = async |database: &str, plugin: &str| {
+        let slot = LogicalSlot { database: database.into(), plugin: plugin.into(), ..cdc(None) };
+        let plan = SlotPlan { logical: vec![slot], ..SlotPlan::default() };
+        node.keep_slots(&plan).await;
+        node.keep_slots(&plan).await;
+        node.probe().await.pending_configuration.get("slots.cdc").cloned().unwrap_or_default()
+    };
+    assert!(declare("shop", "pgoutput").await.contains("a client has made the slot cdc"));
+    assert_eq!(declare("shop", "test_decoding").await, "");
+    assert!(declare("shpo", "test_decoding").await.contains("needs the database"));
+    assert!(declare("shop", "test_decodign").await.contains("needs the plugin"));
+    assert_eq!(node.consume().await, [1]);
+
+    assert_eq!(declare("shop", "pgoutput").await, "");
+    assert_eq!(node.sql("SELECT plugin FROM pg_replication_slots").await.as_deref(), Some("pgoutput"));
 }
 
 #[tokio::test]

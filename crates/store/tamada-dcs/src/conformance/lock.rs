@@ -245,6 +245,13 @@ pub fn status(position: u64) -> Status {
         optime: Lsn::new(position),
         slots: BTreeMap::from([("b".to_owned(), Lsn::new(90))]),
         retain_slots: vec!["b".to_owned()],
+        undeclared_slots: BTreeMap::from([
+            ("barman".to_owned(), tamada_model::PermanentSlot::Physical { cluster_type: None }),
+            (
+                "cdc".to_owned(),
+                tamada_model::PermanentSlot::Logical { database: "shop".into(), plugin: "pgoutput".into() },
+            ),
+        ]),
         logical_slots: vec!["cdc".to_owned()],
         lost_slots: vec!["etl".to_owned()],
         timeline: Timeline::new(2),

@@ -52,12 +52,23 @@ fn subscribe(hosts: &mut Hosts, major: u32) -> usize {
     primary
 }
 
+/// Without a limit on the WAL of slots, only the pause keeps the subscription's slot, and no standby copies it.
 fn subscribe_in_a_pause(hosts: &mut Hosts, major: u32) -> usize {
+    let primary = publish(hosts, major, "s/max_slot_wal_keep_percent: 25/max_slot_wal_keep_percent: 0/");
+    hosts.succeeds(primary, "tamadactl pause --wait");
+    execute(hosts, SUBSCRIBER, &[SUBSCRIBE]);
+    await_value(hosts, SUBSCRIBER, "select srsubstate from pg_subscription_rel", "r");
+    wait("doctor names the slot", || doctor(hosts, primary).find("the logical slot shop exists only on"));
+    primary
+}
+
+/// `edit` is a command of `sed` for the members' files. Returns the leader.
+fn publish(hosts: &mut Hosts, major: u32, edit: &str) -> usize {
     let bin = bin_of(major);
     hosts.succeeds(0, "tamada init --name main db1=10.0.0.1 db2=10.0.0.2 --witness 10.0.0.3");
     // The primary needs time to write after it is cut off.
     let edits = "s/^    ttl: 6/    ttl: 8/; s/{password_encryption/{wal_level: logical, wal_receiver_status_interval: 1, password_encryption/";
-    hosts.succeeds(0, &format!("sed -i '{edits}' main/db*/tamada.yml"));
+    hosts.succeeds(0, &format!("sed -i '{edits}; {edit}' main/db*/tamada.yml"));
     for (host, name) in ["db1", "db2", "witness"].into_iter().enumerate() {
         hosts.succeeds(host, &format!("cp -r {}/main/{name} .", hosts.home(0).display()));
         hosts.succeeds(host, &hosts.install_command(host, name).replace(pg_bin().to_str().unwrap(), &bin));
@@ -74,10 +85,6 @@ fn subscribe_in_a_pause(hosts: &mut Hosts, major: u32) -> usize {
         "create publication shop for table t; create user feed replication password 'feed'; grant select on t to feed";
     execute(hosts, primary, &[table, publish, "insert into t values (1)"]);
     sql(hosts, SUBSCRIBER, table);
-    hosts.succeeds(primary, "tamadactl pause --wait");
-    execute(hosts, SUBSCRIBER, &[SUBSCRIBE]);
-    await_value(hosts, SUBSCRIBER, "select srsubstate from pg_subscription_rel", "r");
-    wait("doctor names the slot", || doctor(hosts, primary).find("the logical slot shop exists only on"));
     primary
 }
 
@@ -153,6 +160,27 @@ fn a_subscription_that_waits_for_the_standby_misses_nothing() {
         assert_eq!(gaps(&hosts, primary), [""; 0]);
         hosts.succeeds(primary, "tamadactl edit-config --force -s slots.shop=null");
         await_value(&hosts, primary, is_held, "");
+    });
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn a_subscription_with_its_defaults_misses_nothing_and_takes_its_slot_along() {
+    with_majors(|mut hosts| {
+        let first = publish(&mut hosts, 18, "");
+        execute(&hosts, SUBSCRIBER, &[SUBSCRIBE]);
+        await_value(&hosts, SUBSCRIBER, ROWS, "1");
+        let copied = Copied::Has(1, "synced and not temporary");
+        let (primary, _) = switch_over_and_fail_over(&mut hosts, first, copied);
+        assert_eq!(sql(&hosts, SUBSCRIBER, ROWS), "1 2 3 4");
+
+        execute(&hosts, SUBSCRIBER, &["drop subscription shop"]);
+        hosts.cluster.testbed.heal_network();
+        hosts.start(1 - primary);
+        leader(&hosts, primary, 1);
+        for host in [0, 1] {
+            await_value(&hosts, host, "select count(*) from pg_replication_slots where slot_name = 'shop'", "0");
+        }
     });
 }
 

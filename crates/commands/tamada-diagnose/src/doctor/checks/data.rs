@@ -220,6 +220,12 @@ fn slot_copies(input: &Input<'_>, findings: &mut Findings) {
                 "PostgreSQL copies no failover slot to a cascading replica: tag {name} nofailover, or remove \
                  replicatefrom. For a permanent slot, see the agent's log on {name}"
             )
+        } else if !input.cluster.keys.status.undeclared_slots.is_empty() {
+            format!(
+                "a copy becomes usable once the consumer has advanced. Before PostgreSQL 17, the standbys restart for an \
+                 undeclared slot one at a time and at most hourly, but at once if you declare it under slots. If this \
+                 lasts, see the logs of the agent and of PostgreSQL on {name}"
+            )
         } else {
             format!(
                 "a copy becomes usable once the consumer has advanced; without manage_synchronized_standby_slots, a \
@@ -278,8 +284,8 @@ fn consumer(input: &Input<'_>, leader: &str, slot: &Slot, findings: &mut Finding
         )
     } else {
         let hint = format!(
-            "make it permanent: tamadactl edit-config {scope} -s 'slots.{name}={{type: logical, database: DATABASE, \
-             plugin: PLUGIN}}'"
+            "unless it is in ignore_slots, a limit on the WAL of slots lets it survive: tamadactl edit-config {scope} -s \
+             max_slot_wal_keep_percent=25; or declare it under slots"
         );
         (format!("the logical slot {name} exists only on {leader}, and is lost when the leader changes"), hint)
     };

@@ -21,7 +21,7 @@ pub fn check(input: &Input<'_>, member: &str, server: &Server, findings: &mut Fi
                 false => ", and create it again",
             };
             lost_logical(input, member, name, &format!("SELECT pg_drop_replication_slot('{name}'){again}"), findings);
-        } else if !is_copy(input, name) {
+        } else if input.is_leader(member) || !is_copy(input, name) {
             let message = format!("the slot {name} on {member} is unusable: WAL that it needs was removed");
             let hint = of_member(input, name).unwrap_or_else(|| how_to_drop(input, member, slot));
             findings.warn(Code::SlotLost, message).on(member).about(name).hint(hint);
@@ -42,6 +42,7 @@ fn is_copy(input: &Input<'_>, name: &String) -> bool {
     let leaders = input.leader().and_then(MemberFacts::server);
     matches!(input.cluster.settings.permanent_slots.get(name), Some(PermanentSlot::Logical { .. }))
         || leaders.is_some_and(|server| server.slots.iter().any(|slot| slot.name == *name && slot.held.is_some()))
+        || input.cluster.keys.status.undeclared_slots.contains_key(name)
 }
 
 fn lost_logical(input: &Input<'_>, member: &str, name: &str, renewal: &str, findings: &mut Findings) {

@@ -58,7 +58,7 @@ pub(super) fn explain(reason: &Reason, view: &View<'_>) -> Option<Text> {
             why(format!("pg_rewind starts when {leader} has finished its checkpoint after promotion"))
         }
         Reason::CopyingSlots { leader, .. } => why(format!(
-            "these permanent slots are missing or invalid on this member; PostgreSQL restarts to load copies from {leader}"
+            "these logical slots are missing or invalid on this member; PostgreSQL restarts to load copies from {leader}"
         )),
         Reason::RewindFailed { .. } if view.state.divergence.holds_kept_commits => {
             why(format!("{KEPT_COMMITS}, so it is not rewound")).hint(catch_up_remedy(view))

@@ -21,8 +21,10 @@ pub(super) fn rejoin_seconds_left(view: &View<'_>, cluster: &Cluster) -> Option<
     let has_seen_leader =
         view.state.race.cluster_with_leader.as_ref().is_some_and(|before| before.leader_name().is_some());
     let is_there = |slot: &String| cluster.members.keys().any(|name| name.slot_name() == *slot);
-    let is_member_slot =
-        |slot: &String| *slot != view.me.name.slot_name() && !view.settings.permanent_slots.contains_key(slot);
+    let is_permanent = |slot: &String| {
+        view.settings.permanent_slots.contains_key(slot) || cluster.status.undeclared_slots.contains_key(slot)
+    };
+    let is_member_slot = |slot: &String| *slot != view.me.name.slot_name() && !is_permanent(slot);
     let missing = cluster.status.slots.keys().any(|slot| is_member_slot(slot) && !is_there(slot));
     grace_seconds_left(view).filter(|_| missing && !has_seen_leader)
 }

@@ -14,7 +14,7 @@ use crate::rules::upstream::Follower;
 use crate::types::decision::Note;
 use crate::types::view::View;
 
-use super::{is_on_leaders_history, leads, may_advance_to, others};
+use super::{is_on_leaders_history, leads, may_advance_to, others, undeclared};
 
 /// A `nofailover` member keeps permanent slots while it is the leader. Patroni drops them, and their consumers lose
 /// their position.
@@ -22,18 +22,24 @@ fn keeps_permanent_slots(view: &View<'_>, cluster: &Cluster) -> bool {
     view.settings.use_slots && (!view.me.tags.nofailover() || leads(view, cluster))
 }
 
+/// The slots that this member creates or copies. A primary does not create an undeclared one.
+fn maintained(view: &View<'_>, cluster: &Cluster) -> BTreeMap<String, PermanentSlot> {
+    if view.is_primary() { view.settings.permanent_slots.clone() } else { undeclared::with_declared(view, cluster) }
+}
+
 /// Adds the physical slots. Consumers advance them on the leader; standbys advance them to the published positions.
 pub fn physical(view: &View<'_>, cluster: &Cluster, wanted: &mut BTreeMap<String, WantedSlot>) {
     if !keeps_permanent_slots(view, cluster) {
         return;
     }
-    for (name, slot) in &view.settings.permanent_slots {
+    for (name, slot) in &maintained(view, cluster) {
         if !is_physical_here(view, slot) || *name == view.me.name.slot_name() {
             continue;
         }
         let cascading = cascading_member(cluster, name);
         let streams = wanted.get(name).is_some_and(|slot| slot.consumer == SlotConsumer::Here);
-        let is_here = streams || (leads(view, cluster) && cascading.is_none());
+        // Without a leader, this may be the original on a primary that has crashed.
+        let is_here = streams || ((leads(view, cluster) || cluster.is_unlocked()) && cascading.is_none());
         let user = if is_here { SlotConsumer::Here } else { SlotConsumer::Elsewhere };
         let lsn = may_advance_to(view, cluster, name).max(cascading.and_then(|member| member.xlog_location));
         // A permanent slot named after a member has the same history requirement as a member slot.
@@ -57,12 +63,13 @@ fn cascading_member<'a>(cluster: &'a Cluster, slot: &str) -> Option<&'a Member> 
 
 /// The logical slots: the leader creates them, and every possible leader copies them.
 pub fn logical(view: &View<'_>, cluster: &Cluster, wanted: &BTreeMap<String, WantedSlot>) -> Vec<LogicalSlot> {
-    let wants_any = configured(view).next().is_some();
+    let slots = maintained(view, cluster);
+    let wants_any = logical_among(view, &slots).next().is_some();
     if !wants_any || !keeps_permanent_slots(view, cluster) || feedback_member(view, cluster).is_none() {
         return Vec::new();
     }
     let free = |name: &str| !wanted.contains_key(name) && !is_member_slot(view, cluster, name);
-    configured(view)
+    logical_among(view, &slots)
         .filter(|(name, ..)| free(name))
         .map(|(name, database, plugin)| LogicalSlot {
             name: name.to_owned(),
@@ -91,16 +98,19 @@ fn consumer_position(view: &View<'_>, cluster: &Cluster, name: &str) -> Option<L
     may_advance_to(view, cluster, name).filter(|_| is_on_ours)
 }
 
-/// Name, database and plugin of each configured logical slot. A standby cluster has none.
-fn configured<'a>(view: &View<'a>) -> impl Iterator<Item = (&'a str, &'a str, &'a str)> {
+/// Name, database and plugin of each logical slot. A standby cluster has none.
+fn logical_among<'a>(
+    view: &View<'_>,
+    slots: &'a BTreeMap<String, PermanentSlot>,
+) -> impl Iterator<Item = (&'a str, &'a str, &'a str)> + use<'a> {
     let possible = view.settings.standby_cluster.is_none();
-    view.settings.permanent_slots.iter().filter(move |_| possible).filter_map(|(name, slot)| match slot {
+    slots.iter().filter(move |_| possible).filter_map(|(name, slot)| match slot {
         PermanentSlot::Logical { database, plugin } => Some((name.as_str(), database.as_str(), plugin.as_str())),
         PermanentSlot::Physical { .. } => None,
     })
 }
 
-fn is_member_slot(view: &View<'_>, cluster: &Cluster, slot: &str) -> bool {
+pub(super) fn is_member_slot(view: &View<'_>, cluster: &Cluster, slot: &str) -> bool {
     view.me.name.slot_name() == slot || cluster.members.keys().any(|name| name.slot_name() == slot)
 }
 
@@ -115,7 +125,7 @@ pub fn needs_feedback(view: &View<'_>, cluster: &Cluster) -> bool {
         !member.tags.nofailover() && path.any(|name| name == view.me.name)
     };
     view.settings.use_slots
-        && configured(view).next().is_some()
+        && logical_among(view, &undeclared::with_declared(view, cluster)).next().is_some()
         && feedback_member(view, cluster).is_some()
         && (keeps_permanent_slots(view, cluster) || others(view, cluster).any(through_us))
 }
@@ -150,7 +160,8 @@ pub fn configuration_errors(view: &View<'_>, cluster: &Cluster) -> Vec<Note> {
     if !view.settings.use_slots {
         return Vec::new();
     }
-    let conflicts = configured(view).filter(|(name, ..)| is_member_slot(view, cluster, name));
+    let conflicts =
+        logical_among(view, &view.settings.permanent_slots).filter(|(name, ..)| is_member_slot(view, cluster, name));
     let conflicts = conflicts.map(|(name, database, plugin)| {
         format!(
             "Permanent logical replication slot {{'{name}': {{'database': '{database}', 'plugin': '{plugin}'}}}} is \

@@ -3,16 +3,17 @@
 
 use std::collections::BTreeMap;
 
-use tamada_model::{Cluster, Lsn, Mono, Slot, Status};
+use tamada_model::{Cluster, Lsn, Mono, Slot, SlotOrigin, Status};
 
 use crate::rules::divergence::timelines_collide;
 use crate::rules::switchback;
 use crate::types::view::View;
 
-use super::{others, retains_member_slots, survival};
+use super::{others, retains_member_slots, survival, undeclared};
 
 pub fn status(view: &View<'_>, cluster: &Cluster) -> Option<Status> {
     let (optime, slots) = (view.wal_position()?, positions(view)?);
+    let undeclared_slots = undeclared::slots(view, cluster);
     // Keep the published fingerprint of the current timeline. A restarted agent cannot compute it once the WAL is
     // recycled.
     let fingerprints = [view.fingerprint(), cluster.status.fingerprint];
@@ -25,6 +26,7 @@ pub fn status(view: &View<'_>, cluster: &Cluster) -> Option<Status> {
         optime,
         slots,
         retain_slots,
+        undeclared_slots,
         logical_slots,
         lost_slots: survival::lost(view, cluster),
         timeline,
@@ -43,18 +45,21 @@ pub fn status(view: &View<'_>, cluster: &Cluster) -> Option<Status> {
 /// writes nothing, and cycles in quick succession share one write unless the set of slots has changed.
 pub fn is_status_due(view: &View<'_>, cluster: &Cluster, last_renewal: Mono) -> bool {
     let Some(current) = status(view, cluster).filter(|current| *current != cluster.status) else { return false };
-    let same_slots =
-        current.slots.keys().eq(cluster.status.slots.keys()) && current.logical_slots == cluster.status.logical_slots;
+    let same_slots = current.slots.keys().eq(cluster.status.slots.keys())
+        && current.logical_slots == cluster.status.logical_slots
+        && current.undeclared_slots == cluster.status.undeclared_slots;
     !same_slots || view.now.mono.since(last_renewal) >= view.settings.loop_wait / 10
 }
 
 /// The slot positions to publish: all slots plus one for this member, which the next leader needs. If
-/// `member_slots_ttl` is 0, only the permanent slots. `None` if PostgreSQL cannot be queried.
+/// `member_slots_ttl` is 0, only the permanent and undeclared slots. `None` if PostgreSQL cannot be queried.
 pub fn positions(view: &View<'_>) -> Option<BTreeMap<String, Lsn>> {
     let (live, optime) = (view.live()?, view.wal_position()?);
     let own = view.me.name.slot_name();
-    let of_interest = |name: &str| retains_member_slots(view) || view.settings.permanent_slots.contains_key(name);
-    let theirs = live.slots.iter().filter_map(position_of).map(|(name, lsn)| (name.to_owned(), lsn));
+    let undeclared = |name: &str| live.slots.iter().any(|slot| slot.name == name && slot.origin == SlotOrigin::Client);
+    let of_interest =
+        |name: &str| retains_member_slots(view) || view.settings.permanent_slots.contains_key(name) || undeclared(name);
+    let theirs = live.slots.iter().filter_map(|slot| Some((slot.name.clone(), position_of(slot, optime)?)));
     let all = theirs.chain([(own, optime)]);
     Some(all.filter(|(name, _)| of_interest(name)).collect())
 }
@@ -77,9 +82,12 @@ pub fn may_advance_to(view: &View<'_>, cluster: &Cluster, slot: &str) -> Option<
     status.slots.get(slot).copied().filter(|_| counts)
 }
 
-fn position_of(slot: &Slot) -> Option<(&str, Lsn)> {
-    let lsn = if slot.logical { slot.confirmed_flush_lsn } else { slot.restart_lsn };
-    lsn.map(|lsn| (slot.name.as_str(), lsn))
+/// A client's physical slot that has not been used yet retains no WAL, so its copies must not either.
+fn position_of(slot: &Slot, optime: Lsn) -> Option<Lsn> {
+    match slot.logical {
+        true => slot.confirmed_flush_lsn,
+        false => slot.restart_lsn.or((slot.origin == SlotOrigin::Client).then_some(optime)),
+    }
 }
 
 fn retained(view: &View<'_>, cluster: &Cluster) -> Vec<String> {

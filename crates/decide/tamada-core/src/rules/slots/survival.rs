@@ -1,18 +1,19 @@
-//! The logical slots that are meant to outlive the primary: permanent ones, which the agents copy to the standbys, and
-//! failover slots, which PostgreSQL copies. A switchover keeps them, and a promotion reports those that it loses.
+//! The logical slots that are meant to outlive the primary: permanent and undeclared ones, and failover slots, which
+//! only PostgreSQL copies. A switchover keeps them, and a promotion reports those that it loses.
 
 use tamada_model::{Cluster, MissingSlots, PermanentSlot};
 
 use crate::types::decision::Note;
 use crate::types::view::View;
 
+use super::undeclared;
+
 /// `None` unless PostgreSQL runs as a primary.
-pub fn must_survive(view: &View<'_>) -> Option<Vec<String>> {
+pub fn must_survive(view: &View<'_>, cluster: &Cluster) -> Option<Vec<String>> {
     let live = view.live().filter(|live| live.is_primary())?;
-    let is_permanent = |name: &String| {
-        view.settings.use_slots
-            && matches!(view.settings.permanent_slots.get(name), Some(PermanentSlot::Logical { .. }))
-    };
+    let permanent = undeclared::with_declared(view, cluster);
+    let is_permanent =
+        |name: &String| view.settings.use_slots && permanent.get(name).is_some_and(PermanentSlot::is_logical);
     let names = live.logical_slots().filter(|name| is_permanent(name) || live.failover_slots.contains(name));
     let mut names: Vec<String> = names.cloned().collect();
     names.sort();
@@ -21,7 +22,7 @@ pub fn must_survive(view: &View<'_>) -> Option<Vec<String>> {
 
 /// The list for `/status`. A lock holder keeps the former primary's until it is promoted. A standby cluster has none.
 pub fn published(view: &View<'_>, cluster: &Cluster) -> Vec<String> {
-    must_survive(view).unwrap_or_else(|| match view.settings.standby_cluster {
+    must_survive(view, cluster).unwrap_or_else(|| match view.settings.standby_cluster {
         Some(_) => Vec::new(),
         None => cluster.status.logical_slots.clone(),
     })
@@ -36,8 +37,7 @@ pub fn lost(view: &View<'_>, cluster: &Cluster) -> Vec<String> {
         Some(slot) if slot.is_lost() || slot.confirmed_flush_lsn.is_some() => slot.is_lost(),
         Some(_) | None => cluster.status.lost_slots.contains(name),
     };
-    let logical =
-        view.settings.permanent_slots.iter().filter(|(_, slot)| matches!(slot, PermanentSlot::Logical { .. }));
+    let logical = view.settings.permanent_slots.iter().filter(|(_, slot)| slot.is_logical());
     logical.map(|(name, _)| name).filter(is_lost).cloned().collect()
 }
 

@@ -80,6 +80,7 @@ fn take_over(view: &View<'_>, cluster: &Cluster, key: &Key, id: SystemId, phase:
         retain_slots,
         // A successor must know what it lacks, also if this member is lost before it runs.
         logical_slots: cluster.status.logical_slots.clone(),
+        undeclared_slots: cluster.status.undeclared_slots.clone(),
         lost_slots: cluster.status.lost_slots.clone(),
         current_site,
         switchback,

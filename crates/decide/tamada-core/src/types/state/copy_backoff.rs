@@ -31,6 +31,23 @@ impl CopyBackoff {
     }
 }
 
+/// A standby's restarts for the copies of undeclared slots.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct SlotRestart {
+    /// Since when the member key announces one.
+    pub announced: Option<Mono>,
+    pub last: Option<Mono>,
+}
+
+impl SlotRestart {
+    /// Ends an old announcement, so that a standby that does not return keeps no other from its copies.
+    pub fn expire(&mut self, now: Mono) {
+        self.announced.take_if(|at| now.since(*at) >= MAX_ANNOUNCEMENT);
+    }
+}
+
+const MAX_ANNOUNCEMENT: Duration = Duration::from_secs(600);
+
 const MIN_DELAY: Duration = Duration::from_secs(60);
 
 const MAX_DELAY: Duration = Duration::from_secs(3600);

@@ -29,7 +29,7 @@ use crate::types::upgrade::UpgradeState;
 
 use archive::ArchiveState;
 use complete_standbys::CompleteStandbys;
-use copy_backoff::CopyBackoff;
+use copy_backoff::{CopyBackoff, SlotRestart};
 use failsafe::{FailsafeGrant, FailsafeMembers};
 use first_commits::FirstCommits;
 use stall_remedies::StallRemedies;
@@ -70,6 +70,7 @@ pub struct AgentState {
     pub failsafe: FailsafeState,
     pub fast_failover: FastFailoverState,
     pub slot_copies: SlotCopies,
+    pub slot_restart: SlotRestart,
     pub pitr: PitrState,
     pub upgrade: UpgradeState,
     pub exit: ExitState,
@@ -557,6 +558,7 @@ pub enum StateUpdate {
     Switchback(Switchback),
     SyncNamesRequested(SyncNames),
     CopyingSlots,
+    AnnounceSlotRestart(bool),
     /// PostgreSQL is stopped for a point-in-time recovery, and what was known about its data no longer applies. Carries
     /// the recovery's ID if the member key is to announce that.
     StoppedForPitr(Option<u64>),
@@ -699,7 +701,11 @@ impl AgentState {
                 self.exit.with_failure = true;
             }
             StateUpdate::SyncNamesRequested(names) => self.sync.names_requested = Some((names.clone(), now.mono)),
+            StateUpdate::AnnounceSlotRestart(announces) => self.slot_restart.announced = announces.then_some(now.mono),
             StateUpdate::CopyingSlots => {
+                if self.slot_restart.announced.is_some() {
+                    self.slot_restart.last = Some(now.mono);
+                }
                 self.slot_copies.backoff = Some(CopyBackoff::one_more(self.slot_copies.backoff, now.mono))
             }
             StateUpdate::DropScheduledRestart => self.scheduled_restart = None,

@@ -1,0 +1,227 @@
+//! Slots that clients make, in a cluster that limits their WAL.
+
+use serde_json::{Value, json};
+
+use super::consume;
+use crate::cluster::{TestCluster, bin_of, pg_bin, wait};
+use crate::conditions::Conditions;
+use crate::dcs::DcsKind;
+
+const LOGICAL: &str = "select pg_create_logical_replication_slot('cdc', 'test_decoding')";
+const PHYSICAL: &str = "select pg_create_physical_replication_slot('barman', true)";
+
+/// `a` leads. `None` is the default version of PostgreSQL.
+fn start(major: Option<u32>, members: usize, settings: &Value) -> TestCluster {
+    let mut cluster = TestCluster::with_short_ttl(DcsKind::Etcd, members);
+    let programs = pg_bin().display().to_string();
+    for index in 0..members {
+        let text = std::fs::read_to_string(cluster.config(index)).expect("it was written");
+        let text = text.replace(&programs, &major.map_or(programs.clone(), bin_of));
+        let parameters =
+            "wal_level: logical, wal_receiver_status_interval: 1s, max_slot_wal_keep_size: 1GB, shared_buffers";
+        std::fs::write(cluster.config(index), text.replace("shared_buffers", parameters)).expect("it is writable");
+    }
+    cluster.start(0);
+    cluster.wait_for_cluster(0);
+    cluster.configure(0, settings);
+    (1..members).for_each(|index| cluster.start(index));
+    cluster.wait_for_cluster(members - 1);
+    sql(&cluster, 0, "create table t (n int)");
+    cluster
+}
+
+fn sql(cluster: &TestCluster, index: usize, query: &str) -> String {
+    cluster.sql(index, query).unwrap_or_else(|error| panic!("{query}: {error}"))
+}
+
+/// Waits until the member has exactly these slots, apart from those of the members.
+fn await_slots(cluster: &TestCluster, index: usize, names: &str) {
+    let query =
+        "select string_agg(slot_name, ' ' order by slot_name) from pg_replication_slots where length(slot_name) > 1";
+    wait(&format!("member {index} has the slots '{names}'"), || {
+        (cluster.sql(index, query).ok()? == names).then_some(())
+    });
+}
+
+/// Waits until the standby has a usable copy of each of the primary's logical slots, which are read to their end.
+fn await_copies(cluster: &TestCluster, primary: usize, standby: usize, count: usize) {
+    let advance = "select pg_replication_slot_advance(slot_name, pg_current_wal_lsn()) from pg_replication_slots \
+                   where plugin is not null";
+    wait("the standby has usable copies", || {
+        // A slot's `catalog_xmin` advances only after a checkpoint's record of the running transactions.
+        cluster.sql(primary, "checkpoint").and_then(|_| cluster.sql(primary, advance)).ok()?;
+        (cluster.status(standby)?["logical_slots"].as_array()?.len() == count).then_some(())
+    });
+}
+
+fn await_published(cluster: &TestCluster, leader: usize, name: &str, is_listed: bool) {
+    wait("the leader has published its slots", || {
+        let status = cluster.etcdctl(&["get", "--print-value-only", "/service/test/status"]);
+        let status: Value = serde_json::from_str(&status).ok()?;
+        (cluster.leader() == Some(leader) && status["undeclared_slots"].get(name).is_some() == is_listed).then_some(())
+    });
+}
+
+fn await_row(cluster: &TestCluster, index: usize, row: u32) {
+    let query = format!("select count(*) from t where n = {row}");
+    wait("the standby has the row", || (cluster.sql(index, &query).ok()? == "1").then_some(()));
+}
+
+fn slots_survive_a_failover(major: Option<u32>, settings: &Value) {
+    let mut cluster = start(major, 2, settings);
+    let is_native = sql(&cluster, 0, "select current_setting('server_version_num')::int >= 170000") == "t";
+    let before = cluster.postmaster(1);
+    sql(&cluster, 0, PHYSICAL);
+    sql(&cluster, 0, LOGICAL);
+    await_copies(&cluster, 0, 1, 1);
+    assert_eq!(cluster.postmaster(1) == before, is_native, "only the agent's copy needs a restart");
+    cluster.wait_for_cluster(1);
+    await_slots(&cluster, 1, "barman cdc");
+    sql(&cluster, 0, "insert into t values (1)");
+    assert_eq!(consume(&cluster, 0), Ok(vec![1]));
+
+    if !is_native {
+        // The standby has restarted within the hour, so it gets no copy of this one.
+        sql(&cluster, 0, "select pg_create_logical_replication_slot('late', 'test_decoding')");
+        wait("doctor names the slot", || {
+            cluster.output("doctor").find("b has no usable copy of the logical slot late")
+        });
+    }
+    sql(&cluster, 0, "insert into t values (2)");
+    await_row(&cluster, 1, 2);
+    let needed = sql(&cluster, 0, "select restart_lsn from pg_replication_slots where slot_name = 'barman'");
+    if settings["synchronous_mode"].is_string() {
+        wait("b is synchronous", || (cluster.status(1)?["quorum_standby"] == true).then_some(()));
+    }
+
+    cluster.kill_host(0);
+    wait("the standby is promoted", || cluster.sql(1, "insert into t values (3)").ok());
+    let seen = consume(&cluster, 1).expect("the slot can be used");
+    assert!(seen.ends_with(&[2, 3]), "{seen:?}");
+    let retains = format!("select restart_lsn <= '{needed}' from pg_replication_slots where slot_name = 'barman'");
+    assert_eq!(sql(&cluster, 1, &retains), "t");
+    if !is_native {
+        let event = cluster.event("of the loss", |event| event["kind"] == "slot-not-carried-over");
+        assert_eq!(event["subject"], "late");
+    }
+    await_slots(&cluster, 1, "barman cdc");
+}
+
+#[test]
+fn a_tools_slots_survive_a_failover_and_one_without_a_copy_is_an_event() {
+    slots_survive_a_failover(None, &json!({"synchronous_mode": "quorum"}));
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn postgresql_copies_a_tools_slot_in_any_mode() {
+    if tamada_testing::majors().is_some() {
+        slots_survive_a_failover(Some(17), &json!({"synchronous_mode": false}));
+        slots_survive_a_failover(
+            Some(18),
+            &json!({"synchronous_mode": "quorum", "manage_synchronized_standby_slots": true}),
+        );
+    }
+}
+
+fn a_dropped_slot_never_returns(major: u32) {
+    let mut cluster = start(Some(major), 2, &json!({"maximum_lag_on_failover": 1 << 30}));
+    let drop_on = |cluster: &TestCluster, primary: usize, names: [&str; 2]| {
+        for name in names {
+            sql(cluster, primary, &format!("select pg_drop_replication_slot('{name}')"));
+            await_published(cluster, primary, name, false);
+        }
+    };
+    for n in 1..=3 {
+        sql(&cluster, 0, &format!("select pg_create_logical_replication_slot('l{n}', 'test_decoding')"));
+        sql(&cluster, 0, &format!("select pg_create_physical_replication_slot('p{n}', true)"));
+    }
+    await_copies(&cluster, 0, 1, 3);
+    await_slots(&cluster, 1, "l1 l2 l3 p1 p2 p3");
+    drop_on(&cluster, 0, ["l1", "p1"]);
+    await_slots(&cluster, 1, "l2 l3 p2 p3");
+
+    // The standby misses the drop, and is promoted without having followed that primary again.
+    cluster.kill_host(1);
+    drop_on(&cluster, 0, ["l2", "p2"]);
+    cluster.kill_host(0);
+    cluster.start(1);
+    wait("b is promoted", || cluster.sql(1, "insert into t values (1)").ok());
+    await_slots(&cluster, 1, "l3 p3");
+    await_published(&cluster, 1, "l3", true);
+
+    // So does the former primary, whose slots were the originals.
+    drop_on(&cluster, 1, ["l3", "p3"]);
+    cluster.kill_host(1);
+    cluster.start(0);
+    wait("a runs, and b has lost the lock", || {
+        let is_unlocked = cluster.etcdctl(&["get", "--print-value-only", "/service/test/leader"]).trim() != "b";
+        cluster.sql(0, "select 1").ok().filter(|_| is_unlocked)
+    });
+    cluster.output("failover --candidate a --force");
+    wait("a is promoted", || cluster.sql(0, "insert into t values (2)").ok());
+    await_slots(&cluster, 0, "");
+    assert!(!cluster.output("events").contains("not carried over"));
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn a_slot_that_was_dropped_while_a_member_was_down_never_returns() {
+    if tamada_testing::majors().is_some() {
+        [15, 17].into_iter().for_each(a_dropped_slot_never_returns);
+    }
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn the_standbys_restart_one_at_a_time_and_the_slot_survives_a_crash_and_a_switchover() {
+    let Some(_) = tamada_testing::majors() else { return };
+    let cluster = start(Some(15), 3, &json!({"synchronous_mode": "quorum"}));
+    sql(&cluster, 0, LOGICAL);
+    for standby in [1, 2] {
+        await_copies(&cluster, 0, standby, 1);
+    }
+    let started = |index| {
+        let query = "select extract(epoch from pg_postmaster_start_time())";
+        wait("it runs", || cluster.sql(index, query).ok()?.parse::<f64>().ok())
+    };
+    assert!((started(1) - started(2)).abs() > 3.0, "the second announces its restart when the first is back");
+
+    sql(&cluster, 0, "insert into t values (1)");
+    let crashed = cluster.postmaster(0);
+    cluster.kill_postgres(0);
+    wait("it has restarted", || cluster.postmaster(0).filter(|pid| Some(*pid) != crashed));
+    let primary = cluster.wait_for_cluster(2);
+    sql(&cluster, primary, "insert into t values (2)");
+    let next = (primary + 1) % 3;
+    wait("the candidate is synchronous", || (cluster.status(next)?["quorum_standby"] == true).then_some(()));
+    cluster.switch_over(primary, next);
+    assert_eq!(cluster.wait_for_cluster(2), next);
+    assert_eq!(consume(&cluster, next), Ok(vec![1, 2]));
+    await_slots(&cluster, primary, "cdc");
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn a_leader_that_is_stopped_waits_for_the_copy_of_a_new_slot() {
+    let Some(_) = tamada_testing::majors() else { return };
+    let mut cluster = start(Some(15), 2, &json!({"synchronous_mode": false}));
+    sql(&cluster, 0, LOGICAL);
+    sql(&cluster, 0, "insert into t values (1)");
+    await_published(&cluster, 0, "cdc", true);
+    wait("the standby lacks the copy", || (cluster.status(1)?["logical_slots"] == json!([])).then_some(()));
+    assert_eq!(cluster.stop(0), Some(0));
+    wait("the standby is promoted", || cluster.sql(1, "insert into t values (2)").ok());
+    assert_eq!(consume(&cluster, 1), Ok(vec![1, 2]));
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn without_a_limit_an_idle_slot_is_dropped_with_an_event() {
+    let mut cluster = TestCluster::new(DcsKind::Etcd, 1);
+    cluster.start(0);
+    cluster.wait_for_cluster(0);
+    sql(&cluster, 0, PHYSICAL);
+    cluster.event("of the drop", |event| event["kind"] == "undeclared-slot-dropped" && event["subject"] == "barman");
+    await_slots(&cluster, 0, "");
+}
