@@ -6,7 +6,7 @@ use serde_json::Value;
 use tamada_model::document::scalar_text;
 use tamada_model::{Document, ManagedRepository, PgBackRestConfig, PostgresConfig, RepositoryUrl, Secret};
 
-use crate::path::{at, integer, secret, section, section_mut, set, text, text_entries, texts};
+use crate::path::{at, integer, remove, secret, section, section_mut, set, text, text_entries, texts};
 use crate::rows::{key, row};
 
 /// In seconds: how long a commit stays unarchived.
@@ -22,6 +22,21 @@ pub(crate) const PARAMETER_SECTIONS: [&str; 4] = [
 
 pub fn url(dynamic: &Document) -> Option<RepositoryUrl> {
     text(dynamic, key!("backup.repository"))?.parse().ok()
+}
+
+/// Whether a passphrase applies to the repository.
+pub fn may_encrypt(dynamic: &Document) -> bool {
+    row!("backup.encrypted").flag(dynamic)
+}
+
+/// Encryption is the default, so only its absence is stored.
+pub fn with_encryption(mut dynamic: Document, is_wanted: bool) -> Document {
+    if is_wanted {
+        remove(&mut dynamic, key!("backup.encrypted"));
+    } else {
+        set(&mut dynamic, key!("backup.encrypted"), false.into());
+    }
+    dynamic
 }
 
 /// How many full and how many differential backups are kept at most.
@@ -115,6 +130,7 @@ pub(crate) fn apply(postgres: &mut PostgresConfig, dynamic: &Document, effective
         s3_key_secret: secret(effective, key!("backup.s3_key_secret")),
         s3_token: secret(effective, key!("backup.s3_token")),
         options: options.into_iter().map(|(name, value)| (name, Secret::new(value))).collect(),
+        may_encrypt: may_encrypt(dynamic),
         is_clone_source: texts(effective, key!("postgresql.create_replica_methods")).is_none_or(|all| all.is_empty()),
     };
     repository.archive_command = archive_command(tool, &repository.config_file());

@@ -14,7 +14,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-pub use overlay::{login, role_login};
+pub use overlay::{login, passphrase, role_login};
 pub(crate) use sealed::derive_password;
 pub use sealed::{Keys, NoRandomness, SealError, Sealed, random_password};
 
@@ -27,14 +27,24 @@ pub enum Name {
     Webhook,
     /// The access key of the backup repository as the user, and its secret as the value.
     S3,
+    /// That of the backup repository. Only the operator stores it, which shows that a copy exists outside the hosts.
+    Passphrase,
     /// No secret: the names of the agents' roles in a restored cluster. Like a password, they override the files, and an
     /// agent needs them before it has read the DCS.
     Roles,
 }
 
 impl Name {
-    pub const ALL: [Name; 7] =
-        [Name::Replication, Name::Rewind, Name::Superuser, Name::RestApi, Name::Webhook, Name::S3, Name::Roles];
+    pub const ALL: [Name; 8] = [
+        Name::Replication,
+        Name::Rewind,
+        Name::Superuser,
+        Name::RestApi,
+        Name::Webhook,
+        Name::S3,
+        Name::Passphrase,
+        Name::Roles,
+    ];
 
     pub fn text(self) -> &'static str {
         match self {
@@ -44,6 +54,7 @@ impl Name {
             Name::RestApi => "restapi",
             Name::Webhook => "webhook",
             Name::S3 => "s3",
+            Name::Passphrase => "passphrase",
             Name::Roles => "roles",
         }
     }
@@ -67,7 +78,7 @@ impl Name {
         match self {
             Name::Replication | Name::Rewind | Name::Superuser => 32,
             Name::RestApi => 1,
-            Name::Webhook | Name::S3 | Name::Roles => 0,
+            Name::Webhook | Name::S3 | Name::Passphrase | Name::Roles => 0,
         }
     }
 }

@@ -114,7 +114,8 @@ pub fn failure(tasks: &BackupTasks, task: Task) -> Option<String> {
 }
 
 const PASSPHRASE: &str = "give that host the repo1-cipher-pass and repo1-cipher-type of the others, and reload Tamada \
-                          there; if they already agree, the repository's info file is damaged";
+                          there; for a repository that is not encrypted, run tamadactl backups setup; otherwise \
+                          the repository's info file is damaged";
 
 /// By a part of pgBackRest's error.
 const REMEDIES: [(&str, &str); 5] = [

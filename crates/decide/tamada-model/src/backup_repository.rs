@@ -25,11 +25,20 @@ pub struct ManagedRepository {
     pub s3_token: Option<Secret>,
     /// `backup.pgbackrest.options`, which may hold a passphrase.
     pub options: BTreeMap<String, Secret>,
+    /// `backup.encrypted`. If it is off, the options for the cipher have no effect.
+    pub may_encrypt: bool,
     /// Whether the choice of the replica method is left to the agent.
     pub is_clone_source: bool,
 }
 
 impl ManagedRepository {
+    pub const CIPHER: (&str, &str) = ("repo1-cipher-type", "aes-256-cbc");
+    pub const PASSPHRASE: &str = "repo1-cipher-pass";
+
+    pub fn is_encrypted(&self) -> bool {
+        self.may_encrypt && self.options.get(Self::CIPHER.0).is_some_and(|cipher| cipher.expose() != "none")
+    }
+
     pub fn config_file(&self) -> PathBuf {
         self.directory.join("pgbackrest.conf")
     }

@@ -10,7 +10,7 @@ pub struct TrialRequest {
     /// The dynamic configuration that will be stored with it, if more changes. Tamada 0.3.0 ignores this.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub configuration: Option<Document>,
-    /// Proposed S3 keys, encrypted as in the DCS key `secrets`.
+    /// Proposed S3 keys and a proposed passphrase, encrypted as in the DCS key `secrets`.
     pub secrets: Option<String>,
     /// The number of the directory that the member leaves in the repository. Without one, it removes them all.
     pub mark: Option<u64>,
@@ -43,6 +43,9 @@ pub enum TrialResponse {
         needs_restart: bool,
         /// pgBackRest's `repo-host`. Backups can be taken only there.
         repository_host: Option<String>,
+        /// `None` for the operator's own configuration, and from Tamada 0.6.0.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        encryption: Option<Encryption>,
     },
     Stanzas {
         names: Vec<String>,
@@ -53,4 +56,15 @@ pub enum TrialResponse {
     Failed {
         reason: String,
     },
+}
+
+/// Whether a member would encrypt what it writes to the repository.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Encryption {
+    On,
+    /// It has no passphrase, or `backup.encrypted` is off.
+    Off,
+    /// The stanza exists, and is not encrypted. The trial has passed only with `backup.encrypted` off.
+    PlainStanza,
 }

@@ -212,6 +212,12 @@ impl PgBackRest {
         })
     }
 
+    /// Whether this configuration encrypts, but its stanza exists and is not encrypted.
+    pub async fn has_plain_stanza(&self) -> Result<bool, PgError> {
+        self.write_config().await?;
+        self.repository()?.has_plain_stanza().await
+    }
+
     /// The option with which `restore` and `expire` accept a backup with damaged pages, if this pgBackRest needs one.
     /// From 2.60 on they refuse it, `restore` only after it has overwritten the data. The plan and the checks already
     /// prefer an intact backup, and report the damage.
@@ -412,6 +418,20 @@ impl Repository {
         let mut numbers: Vec<u32> = keys.filter_map(|key| key.try_into().ok()).collect();
         numbers.sort_by_key(|number| Some(*number) != own);
         Ok(numbers)
+    }
+
+    async fn has_plain_stanza(&self) -> Result<bool, PgError> {
+        if !self.config.managed.as_ref().is_some_and(|managed| managed.is_encrypted()) || !self.is_undecrypted().await?
+        {
+            return Ok(false);
+        }
+        let listing = self.run(&["info", trial::IO_TIMEOUT, "--output=json", "--repo1-cipher-type=none"]).await?;
+        Ok(serde_json::from_str(&listing).is_ok_and(|listing| info::parse(&listing, &self.config.stanza).is_ok()))
+    }
+
+    /// Whether the stanza exists, and does not fit the configuration's passphrase, or its lack of one.
+    async fn is_undecrypted(&self) -> Result<bool, PgError> {
+        Ok(undecrypted(&self.run(&["info", trial::IO_TIMEOUT, "--output=json"]).await?).is_some())
     }
 
     async fn json(&self, arguments: &[&str]) -> Result<Value, PgError> {

@@ -9,7 +9,7 @@ use futures_util::FutureExt as _;
 use tamada_backup::{Catalog, CatalogDepth, Uncovered, WalEnd};
 use tamada_config::restored::{self, Former, Restored, Source};
 use tamada_config::{Layers, VipConfig, backup_repository, format_errors};
-use tamada_model::{RecoveryTarget, RestorePlan, RestoreRequest, StoppedRecovery, Timeline};
+use tamada_model::{Document, RecoveryTarget, RestorePlan, RestoreRequest, StoppedRecovery, Timeline};
 use tamada_os::clock;
 use tamada_postgres::{BackedUpSettings, PgBackRest, PgError, PlannedRestore, Postgres, RecordReader};
 use tamada_wire::events::one_line;
@@ -70,7 +70,9 @@ impl Planner {
         self.check_addresses(&layers).await?;
         let attempt = Attempt { postgres: &self.postgres, layers, method, source };
         let stanza = attempt.choose_stanza().await?;
-        let reader = attempt.reader(&stanza)?;
+        // This comes first, because all readers share one configuration file.
+        let stays_plain = attempt.has_plain_own_stanza(&stanza).await?;
+        let reader = attempt.reader(&stanza).await?;
         let catalog = reader.catalog(CatalogDepth::WithArchive).await.map_err(|why| attempt.unreadable(why))?;
         let records = records(&reader).await.map_err(|error| attempt.unreadable(error.with_causes()))?;
         let owner = ClusterRecord::owner(&records).cloned();
@@ -118,8 +120,11 @@ impl Planner {
             let (recorded, roles) = owner.map(|owner| (owner.configuration, owner.roles)).unzip();
             let configuration = recorded.or(backed_up.configuration);
             let former = Former { configuration, pg_hba: backed_up.pg_hba, roles: roles.unwrap_or_default() };
-            let restored =
+            let mut restored =
                 restored::restore(layers.local.document(), &layers.checked.bootstrap_dcs, &source, &stanza, former);
+            if stays_plain {
+                restored.configuration = backup_repository::with_encryption(restored.configuration, false);
+            }
             async move {
                 let (answer, is_in_force) = oneshot::channel();
                 let _ = handovers.send((restored, answer)).await;
@@ -185,16 +190,36 @@ impl Attempt<'_> {
         stopped(why, hint)
     }
 
-    fn reader(&self, stanza: &str) -> Result<PgBackRest, StoppedRecovery> {
+    /// Reads a stanza of the source as it is, with or without this host's passphrase.
+    async fn reader(&self, stanza: &str) -> Result<PgBackRest, StoppedRecovery> {
         let dynamic = self.source.reading(stanza);
-        let checked = tamada_config::check_running(&self.layers.local, &dynamic, &self.layers.checked.start_values);
+        let is_plain = self.has_plain_stanza(&dynamic).await?;
+        self.reader_of(&backup_repository::with_encryption(dynamic, !is_plain))
+    }
+
+    /// Whether the new cluster's own stanza exists without encryption. A successor continues the `restored` one.
+    async fn has_plain_own_stanza(&self, restored: &str) -> Result<bool, StoppedRecovery> {
+        let initial = &self.layers.checked.bootstrap_dcs;
+        match backup_repository::url(initial) {
+            None => Ok(false),
+            Some(_) if self.source.is_copy => self.has_plain_stanza(initial).await,
+            Some(url) => self.has_plain_stanza(&Source { url, ..self.source.clone() }.reading(restored)).await,
+        }
+    }
+
+    async fn has_plain_stanza(&self, dynamic: &Document) -> Result<bool, StoppedRecovery> {
+        self.reader_of(dynamic)?.has_plain_stanza().await.map_err(|error| self.unreadable(error.with_causes()))
+    }
+
+    fn reader_of(&self, dynamic: &Document) -> Result<PgBackRest, StoppedRecovery> {
+        let checked = tamada_config::check_running(&self.layers.local, dynamic, &self.layers.checked.start_values);
         let checked = checked.map_err(|errors| stopped(format_errors(&errors), edit(&self.method, "correct that")))?;
         Ok(self.postgres.pgbackrest().for_source(checked.postgres))
     }
 
     /// The cluster may have moved to a stanza that cannot be read just now, so the restore does not go on without it.
     async fn records_of(&self, stanza: &str) -> Result<Vec<ClusterRecord>, StoppedRecovery> {
-        let reader = self.reader(stanza)?;
+        let reader = self.reader(stanza).await?;
         match records(&reader).await {
             Ok(records) => Ok(records),
             Err(_) if reader.has_nothing_to_restore().await => Ok(Vec::new()),
@@ -212,7 +237,7 @@ impl Attempt<'_> {
         let (Source { url, is_copy, .. }, initial) = (&self.source, &self.layers.checked.bootstrap_dcs);
         let own = initial.get("backup").and_then(|backup| backup["pgbackrest"]["stanza"].as_str());
         let own = own.filter(|_| backup_repository::url(initial).as_ref() == Some(url));
-        let listed = self.reader(own.unwrap_or("any"))?.stanzas().await;
+        let listed = self.reader(own.unwrap_or("any")).await?.stanzas().await;
         let all = listed.map_err(|error| self.unreadable(error.with_causes()))?;
         if let Some(named) = self.source.stanza.as_ref().filter(|named| all.contains(named)) {
             return Ok(named.clone());

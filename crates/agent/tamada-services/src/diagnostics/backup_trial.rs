@@ -1,10 +1,10 @@
 //! Answers `POST /tamada/backups/trial`.
 
-use tamada_config::secrets::{Name, Sealed};
+use tamada_config::secrets::Sealed;
 use tamada_config::{Layers, backup_repository, check_running, format_errors};
 use tamada_model::{Report, RepositoryUrlError};
 use tamada_postgres::{TrialAction, TrialError, TrialResult};
-use tamada_wire::backup_trial::{TrialRequest, TrialResponse, TrialStep};
+use tamada_wire::backup_trial::{Encryption, TrialRequest, TrialResponse, TrialStep};
 
 use super::Collector;
 use crate::backups::stanza;
@@ -13,7 +13,7 @@ use crate::backups::stanza;
 enum Refusal {
     #[error("the repository {0}")]
     Url(#[from] RepositoryUrlError),
-    #[error("it cannot decrypt the S3 keys\nHint: all database hosts need the same secrets.key")]
+    #[error("it cannot decrypt the S3 keys or the passphrase\nHint: all database hosts need the same secrets.key")]
     OtherKey,
     #[error("{0}")]
     Invalid(String),
@@ -42,7 +42,7 @@ impl Collector {
             return Ok(TrialResponse::Applied { needs_restart: Box::pin(pgbackrest.apply_repository(url)).await? });
         }
         let secrets = Sealed::parse(request.secrets.as_deref().unwrap_or_default()).open(&checked.secrets_keys);
-        if request.secrets.is_some() && secrets.get(Name::S3).is_none() {
+        if request.secrets.is_some() && secrets.entries().next().is_none() {
             return Err(Refusal::OtherKey);
         }
         let group = checked.postgres.citus.as_ref().map(|citus| citus.group.into());
@@ -58,10 +58,16 @@ impl Collector {
             return Ok(TrialResponse::Stanzas { names: listed.stanzas });
         }
         let action = request.mark.map_or(TrialAction::RemoveMarks, TrialAction::LeaveMark);
-        let TrialResult { marks, needs_restart, repository_host, .. } = match url {
+        let is_encrypted = proposed.pgbackrest.as_ref().and_then(|tool| Some(tool.managed.as_ref()?.is_encrypted()));
+        let TrialResult { marks, needs_restart, repository_host, has_plain_stanza, .. } = match url {
             Some(_) => Box::pin(pgbackrest.try_repository(server, proposed, action, owner)).await?,
             None => Box::pin(pgbackrest.try_own_repository(server)).await?,
         };
-        Ok(TrialResponse::Passed { marks, config_file, needs_restart, repository_host })
+        let encryption = is_encrypted.map(|is_encrypted| match (has_plain_stanza, is_encrypted) {
+            (true, _) => Encryption::PlainStanza,
+            (false, true) => Encryption::On,
+            (false, false) => Encryption::Off,
+        });
+        Ok(TrialResponse::Passed { marks, config_file, needs_restart, repository_host, encryption })
     }
 }

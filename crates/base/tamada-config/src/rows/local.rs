@@ -212,6 +212,8 @@ pub(super) const BACKUP: &[Row] = table![
     dynamic("backup.schedule.verify", Kind::Cron).default("off"),
     /// `/DIR` or `s3://BUCKET/PATH?region=NAME`. Each agent writes a pgBackRest configuration for it, and archives to it.
     dynamic("backup.repository", Kind::Text),
+    /// Whether the [passphrase](backups.md#encryption) applies to `backup.repository`. `tamadactl backups setup` sets it.
+    dynamic("backup.encrypted", Kind::Bool).default("true"),
     /// How many backups `backup.repository` keeps.
     dynamic("backup.retention", Kind::Section),
     /// Full backups, with the WAL and the backups that depend on them.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use tamada_model::{BasicAuth, Credentials, CtlConfig, Document, Secret};
+use tamada_model::{BasicAuth, Credentials, CtlConfig, Document, ManagedRepository, Secret};
 
 use super::{Entry, Name, Secrets, Stage};
 use crate::check::{credentials, ctl_config};
@@ -15,7 +15,11 @@ pub fn apply(mut checked: CheckedConfig, secrets: &Secrets) -> CheckedConfig {
     for credentials in [&mut postgres.superuser, &mut postgres.replication].into_iter().chain(&mut postgres.rewind) {
         role(credentials, secrets);
     }
-    let repository = postgres.pgbackrest.as_mut().and_then(|tool| tool.managed.as_mut());
+    let mut repository = postgres.pgbackrest.as_mut().and_then(|tool| tool.managed.as_mut());
+    if let Some((repository, entry)) = repository.as_mut().zip(secrets.get(Name::Passphrase)) {
+        let options = [ManagedRepository::CIPHER, (ManagedRepository::PASSPHRASE, entry.value.as_str())];
+        repository.options.extend(options.map(|(name, value)| (name.to_owned(), Secret::new(value))));
+    }
     if let Some((repository, keys)) = repository.zip(s3_keys(secrets)) {
         (repository.s3_key, repository.s3_key_secret) = (Some(Secret::new(&keys.user)), Some(Secret::new(&keys.value)));
         repository.s3_token = keys.token.as_ref().map(Secret::new);
@@ -48,6 +52,12 @@ pub fn role_login(local: &LocalConfig, name: Name) -> Credentials {
     let mut credentials = credentials(&with_present_names(local), name.text()).unwrap_or_default();
     role(&mut credentials, local.secrets());
     credentials
+}
+
+/// The passphrase for `backup.repository`: the stored one, or else that of the file.
+pub fn passphrase(local: &LocalConfig) -> Option<String> {
+    let of_file = || text(local.document(), &format!("backup.pgbackrest.options.{}", ManagedRepository::PASSPHRASE));
+    local.secrets().get(Name::Passphrase).map(|entry| entry.value.clone()).or_else(of_file)
 }
 
 fn with_present_names(local: &LocalConfig) -> Document {

@@ -76,6 +76,8 @@ pub const ROLE: &str = "role";
 pub const ROLLBACK: &str = "rollback";
 pub const ROLLING: &str = "rolling";
 pub const S3_KEY: &str = "s3-key";
+pub const ENCRYPT: &str = "encrypt";
+pub const NO_ENCRYPT: &str = "no-encrypt";
 pub const S3_TOKEN: &str = "s3-token";
 pub const SCHEDULED: &str = "scheduled";
 pub const SET: &str = "set";
@@ -214,10 +216,15 @@ fn inspection() -> Vec<Command> {
     ]
 }
 
-pub const BACKUPS_VERBS: [&str; 3] = ["setup", "stanza", "verify"];
+pub const BACKUPS_VERBS: [&str; 4] = ["passphrase", "setup", "stanza", "verify"];
 
 fn backups_verbs() -> Vec<Command> {
     vec![
+        command(
+            "passphrase",
+            "Confirm that you have the repository's passphrase; standard input has your own copy",
+            [cluster(), group()],
+        ),
         command(
             "setup",
             "Set up archiving and a backup schedule, and take the first backup",
@@ -228,6 +235,9 @@ fn backups_verbs() -> Vec<Command> {
             option(S3_KEY, "KEY", "Store this S3 access key, or none if it is empty; standard input has its secret"),
             flag(S3_TOKEN, "The key is temporary; standard input has its session token in a second line")
                 .requires(S3_KEY),
+            flag(ENCRYPT, "Encrypt an empty repository with your own passphrase, the last line of standard input")
+                .requires(REPO),
+            flag(NO_ENCRYPT, "Do not encrypt an empty repository").requires(REPO).conflicts_with(ENCRYPT),
             accept(HARMS_OF_SWITCHOVER),
         ]),
         command("stanza", "Settle which of two clusters uses the stanza", [cluster(), group(), force()])

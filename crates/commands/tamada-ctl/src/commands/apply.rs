@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
 use serde_json::json;
-use tamada_config::backup_repository::url;
+use tamada_config::backup_repository::{may_encrypt, url};
 use tamada_config::dynamic;
 use tamada_config::secrets::{Keys, Name, Sealed};
 use tamada_dcs::{Change, key};
@@ -110,9 +110,11 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         name_restarts(ctx, &named, restarts);
         return Ok(());
     }
-    if is_new_repository {
+    if is_new_repository || url(&after).is_some() && may_encrypt(&after) != may_encrypt(&before) {
         let members = backups_setup::members(&named);
-        backups_setup::try_on_members(ctx, &members, url(&after).as_ref(), None, Some(after.clone())).await?;
+        let trials =
+            backups_setup::try_on_members(ctx, &members, url(&after).as_ref(), &[], Some(after.clone())).await?;
+        super::backups_encryption::require_fit(&trials)?;
     }
     if differs {
         store(ctx, &named, &after).await?;

@@ -13,10 +13,11 @@ use tamada_config::secrets::{Entry, Keys, Name, Sealed};
 use tamada_dcs::Change;
 use tamada_model::{Action, Document, Member, MemberName, RepositoryUrl, shell_word};
 use tamada_wire::backup_tasks::{BackupTasks, Task};
-use tamada_wire::backup_trial::{TrialRequest, TrialResponse, TrialStep};
+use tamada_wire::backup_trial::{Encryption, TrialRequest, TrialResponse, TrialStep};
 
+use super::backups_encryption::Choice;
 use super::{backup, config_key, reload, restart};
-use crate::cli::{Args, CLUSTER, FORCE, REPO, ROLLING, S3_KEY, S3_TOKEN};
+use crate::cli::{Args, CLUSTER, ENCRYPT, FORCE, NO_ENCRYPT, REPO, ROLLING, S3_KEY, S3_TOKEN};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::follower::{Follower, LastLine, Poll};
@@ -24,27 +25,33 @@ use crate::members::NamedCluster;
 use crate::{claim, secrets, selection};
 
 const REPEAT: &str = "run the command again; it continues where it stopped";
-const OLDER: &str = "it runs Patroni or an older Tamada\nHint: upgrade it first";
+pub(super) const OLDER: &str = "it runs Patroni or an older Tamada\nHint: upgrade it first";
 
 pub(super) struct Passed {
     marks: Vec<u64>,
     config_file: Option<String>,
     needs_restart: bool,
     repository_host: Option<String>,
+    pub encryption: Option<Encryption>,
 }
 
-type Trials = BTreeMap<MemberName, Passed>;
+pub(super) type Trials = BTreeMap<MemberName, Passed>;
 
 pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let given = args.text(REPO).map(str::parse::<RepositoryUrl>).transpose();
     let given = given.map_err(|error| Failure::Command(format!("--repo {error}")))?;
-    let scope =
-        if args.flag(S3_KEY) { secrets::scope(ctx, args.text(CLUSTER))? } else { ctx.scope(args.text(CLUSTER))? };
+    let has_secret = args.flag(S3_KEY) || args.flag(ENCRYPT);
+    let scope = if has_secret { secrets::scope(ctx, args.text(CLUSTER))? } else { ctx.scope(args.text(CLUSTER))? };
     let named = ctx.read(&scope, ctx.group_or_own(args)).await?;
     if given.is_none() && args.flag(S3_KEY) && has_only_keys_to_change(&named) {
         return renew_keys(ctx, args, &named).await;
     }
-    if ctx.is_strict() && !args.flag(S3_KEY) && check_mode(&named).is_err() && is_complete(&named, given.as_ref()) {
+    if ctx.is_strict()
+        && !has_secret
+        && !args.flag(NO_ENCRYPT)
+        && check_mode(&named).is_err()
+        && is_complete(&named, given.as_ref())
+    {
         return Err(Failure::Already("Backups are set up; the repository was not tried again".to_owned()));
     }
     let action = Action::BackupsSetup;
@@ -55,7 +62,12 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let is_new = repository != before;
     check_cluster(&named, is_new)?;
     let keys = s3_keys(ctx, args, repository.as_ref()).await?;
-    let trials = try_on_members(ctx, &members(&named), repository.as_ref(), keys.as_ref(), None).await?;
+    let mut encryption = Choice::of(ctx, args, &named, is_new).await?;
+    let given = [(Name::S3, &keys), (Name::Passphrase, &encryption.passphrase)];
+    let given = Vec::from_iter(given.into_iter().filter_map(|(name, entry)| Some((name, entry.as_ref()?))));
+    let proposed = Some(encryption.applied_to(named.config_in_force()));
+    let trials = try_on_members(ctx, &members(&named), repository.as_ref(), &given, proposed).await?;
+    let encryption_note = encryption.settle(&trials, repository.as_ref())?;
     let needs_restart = trials.values().any(|trial| trial.needs_restart);
     if needs_restart && named.cluster.failover.is_some() {
         return Err(refusal("archiving needs a restart, and a switchover is scheduled")
@@ -73,10 +85,11 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     if let Some(keys) = keys {
         secrets::change_to(ctx, &named, Name::S3, keys).await?;
     }
+    encryption.store_passphrase(ctx, &named).await?;
     ctx.if_interrupted = Some(Failure::command("Interrupted").with_hints([REPEAT.to_owned()]));
     let mut earlier = BackupTasks::of(&ctx.read_again(&named).await?.cluster)[Task::Full].last_success.take();
     if let Some(host) = trials.values().find_map(|trial| trial.repository_host.as_deref()) {
-        store(ctx, &named, set_up_verification).await?;
+        store_and_show(ctx, &named, set_up_verification).await?;
         ctx.console.print(format_args!(
             "The agents can verify backups, but not take them: pgBackRest does that only on the repository host {host}.\n\
              Keep or add the cron jobs there, and leave full, diff and incr out of backup.schedule.\n\
@@ -85,7 +98,9 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         ));
         return Ok(());
     }
-    store(ctx, &named, |before| set_up(before, &named.scope, named.group, repository.as_ref())).await?;
+    let edit =
+        |before: &Document| encryption.applied_to(set_up(before, &named.scope, named.group, repository.as_ref()));
+    store_and_show(ctx, &named, edit).await?;
     if await_settings(ctx, &named, repository.as_ref(), &trials).await? {
         restart::run(ctx, &args.clone().with_group(named.group).with_flag(ROLLING).with_flag(FORCE)).await?;
     }
@@ -98,6 +113,9 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
             backup::request_first(ctx, &named).await?;
             earlier = None;
         }
+    }
+    if let Some(note) = encryption_note {
+        ctx.console.print(note);
     }
     ctx.console.print(format_args!("Backups are set up. To try a restore: {} backups verify {scope}", ctx.prog));
     for (name, file) in trials.iter().filter_map(|(name, trial)| Some((name, shell_word(trial.config_file.as_ref()?))))
@@ -147,7 +165,7 @@ async fn renew_keys(ctx: &mut Context, args: &Args, named: &NamedCluster) -> Res
     let repository = url(&named.config_in_force());
     let Some(keys) = s3_keys(ctx, args, repository.as_ref()).await? else { return Ok(()) };
     let request =
-        TrialRequest { step: TrialStep::ListStanzas, ..trial_request(ctx, repository.as_ref(), Some(&keys))? };
+        TrialRequest { step: TrialStep::ListStanzas, ..trial_request(ctx, repository.as_ref(), &[(Name::S3, &keys)])? };
     for (name, member) in members(named) {
         call(ctx, name, member, &request)
             .await
@@ -156,7 +174,7 @@ async fn renew_keys(ctx: &mut Context, args: &Args, named: &NamedCluster) -> Res
     if check_cluster(named, false).is_ok() {
         let mut primary = members(named);
         primary.retain(|(name, member)| Some(*name) == named.cluster.leader_name() && member.is_running());
-        try_on_members(ctx, &primary, repository.as_ref(), Some(&keys), None).await?;
+        try_on_members(ctx, &primary, repository.as_ref(), &[(Name::S3, &keys)], None).await?;
     }
     secrets::change_to(ctx, named, Name::S3, keys).await?;
     ctx.console.print("The S3 keys are changed");
@@ -236,13 +254,14 @@ async fn s3_keys(ctx: &mut Context, args: &Args, repository: Option<&RepositoryU
 fn trial_request(
     ctx: &Context,
     repository: Option<&RepositoryUrl>,
-    keys: Option<&Entry>,
+    secrets: &[(Name, &Entry)],
 ) -> Result<TrialRequest, Failure> {
     let mut request = TrialRequest { repository: repository.map(ToString::to_string), ..TrialRequest::default() };
-    if let Some(entry) = keys {
-        let mut sealed = Sealed::parse("");
-        sealed.add(Name::S3, entry, &Keys::of(ctx.setup.local().document())).map_err(|error| {
-            refusal(format!("the S3 keys cannot be encrypted: {error}")).with_hints([secrets::KEY_HINT.to_owned()])
+    let mut sealed = Sealed::parse("");
+    for (name, entry) in secrets {
+        sealed.add(*name, entry, &Keys::of(ctx.setup.local().document())).map_err(|error| {
+            refusal(format!("the secret {} cannot be encrypted: {error}", name.text()))
+                .with_hints([secrets::KEY_HINT.to_owned()])
         })?;
         request.secrets = Some(sealed.text());
     }
@@ -254,10 +273,10 @@ pub(super) async fn try_on_members(
     ctx: &mut Context,
     members: &[(&MemberName, &Member)],
     repository: Option<&RepositoryUrl>,
-    keys: Option<&Entry>,
+    secrets: &[(Name, &Entry)],
     configuration: Option<Document>,
 ) -> Result<Trials, Failure> {
-    let request = TrialRequest { configuration, ..trial_request(ctx, repository, keys)? };
+    let request = TrialRequest { configuration, ..trial_request(ctx, repository, secrets)? };
     let first_mark = tamada_os::clock::now().wall.micros().unsigned_abs();
     let (mut trials, mut failure) = (Trials::new(), None);
     for (mark, &(name, member)) in (first_mark..).zip(members) {
@@ -286,8 +305,8 @@ pub(super) async fn try_on_members(
 
 async fn ask(ctx: &Context, name: &MemberName, member: &Member, request: &TrialRequest) -> Result<Passed, String> {
     match call(ctx, name, member, request).await? {
-        TrialResponse::Passed { marks, config_file, needs_restart, repository_host } => {
-            Ok(Passed { marks, config_file, needs_restart, repository_host })
+        TrialResponse::Passed { marks, config_file, needs_restart, repository_host, encryption } => {
+            Ok(Passed { marks, config_file, needs_restart, repository_host, encryption })
         }
         TrialResponse::Stanzas { .. } | TrialResponse::Applied { .. } | TrialResponse::Failed { .. } => {
             Err("it responded to another request".to_owned())
@@ -313,14 +332,27 @@ async fn call(
     }
 }
 
-async fn store(ctx: &mut Context, named: &NamedCluster, edit: impl Fn(&Document) -> Document) -> Result<(), Failure> {
+/// Returns the configuration that is stored.
+pub(super) async fn store(
+    ctx: &mut Context,
+    named: &NamedCluster,
+    edit: impl Fn(&Document) -> Document,
+) -> Result<Document, Failure> {
     let contended = Failure::command("The configuration keeps being edited").with_hints([REPEAT.to_owned()]);
     let stored = config_key::patch(ctx, named, contended, async |_, now| {
         let before = now.config_in_force();
         let after = edit(&before);
         Ok(if after == before { Change::Keep(after) } else { Change::Write(difference(&before, &after), after) })
     });
-    let section = json!({"backup": stored.await?.get("backup")});
+    stored.await
+}
+
+async fn store_and_show(
+    ctx: &mut Context,
+    named: &NamedCluster,
+    edit: impl Fn(&Document) -> Document,
+) -> Result<(), Failure> {
+    let section = json!({"backup": store(ctx, named, edit).await?.get("backup")});
     ctx.console.print(format_args!("The settings, with times in UTC; `{} edit-config` changes them:", ctx.prog));
     ctx.console.print(tamada_config::yaml::dump(&section).trim_end());
     Ok(())
@@ -344,7 +376,7 @@ async fn await_settings(
     repository: Option<&RepositoryUrl>,
     trials: &Trials,
 ) -> Result<bool, Failure> {
-    let request = TrialRequest { step: TrialStep::Apply, ..trial_request(ctx, repository, None)? };
+    let request = TrialRequest { step: TrialStep::Apply, ..trial_request(ctx, repository, &[])? };
     let (mut follower, mut needs_restart) =
         (Follower::new(Duration::from_secs(3 * reload::loop_wait(named) + 30)), false);
     for (name, trial) in trials {

@@ -3,6 +3,7 @@
 pub(crate) mod apply;
 pub(crate) mod backup;
 mod backups;
+mod backups_encryption;
 mod backups_setup;
 mod backups_stanza;
 mod cluster_role;
@@ -79,6 +80,7 @@ pub async fn run(ctx: &mut Context, command: &str, args: &Args) -> Result<(), Fa
         "apply" => apply::run(ctx, args).await,
         "backup" => backup::run(ctx, args).await,
         "backups" => backups::run(ctx, args).await,
+        "backups passphrase" => backups_encryption::confirm(ctx, args).await,
         "backups setup" => backups_setup::run(ctx, args).await,
         "backups stanza" => backups_stanza::run(ctx, args).await,
         "backups verify" => backup::verify(ctx, args).await,

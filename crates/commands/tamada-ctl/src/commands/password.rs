@@ -74,9 +74,13 @@ fn user(ctx: &Context, name: Name) -> Result<String, Failure> {
         let hint = match name {
             _ if !ctx.setup.local().document().contains_key("postgresql") => "run this on a database host",
             Name::Rewind => "without it, pg_rewind logs in with the superuser's password",
-            Name::Replication | Name::Superuser | Name::RestApi | Name::Webhook | Name::S3 | Name::Roles => {
-                "set it on all members, and reload"
-            }
+            Name::Replication
+            | Name::Superuser
+            | Name::RestApi
+            | Name::Webhook
+            | Name::S3
+            | Name::Passphrase
+            | Name::Roles => "set it on all members, and reload",
         };
         Failure::Command(format!("This host's configuration has no {section}.username")).with_hints([hint.to_owned()])
     })

@@ -175,6 +175,7 @@ fn global_options(repository: &ManagedRepository) -> Options {
         };
         set(name, value);
     }
+    options.retain(|name, _| repository.may_encrypt || !name.starts_with("repo1-cipher-"));
     options
 }
 
@@ -277,6 +278,7 @@ mod tests {
             s3_key_secret: key(1),
             s3_token: key(2),
             options: options.iter().map(|(name, value)| ((*name).to_owned(), Secret::new(*value))).collect(),
+            may_encrypt: true,
             is_clone_source: true,
         };
         let text = section("global", &global_options(&repository)).unwrap();

@@ -21,7 +21,7 @@ use tamada_process::{child, pasteable};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// pgBackRest retries a connection for this many seconds before it says why that fails.
-const IO_TIMEOUT: &str = "--io-timeout=5";
+pub(super) const IO_TIMEOUT: &str = "--io-timeout=5";
 /// How long a trial waits for a server that is starting or restarting.
 const START_TIMEOUT: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -84,6 +84,11 @@ pub enum TrialError {
          set another backup.pgbackrest.stanza"
     )]
     MayBeOriginals(String),
+    #[error(
+        "the stanza {0} is encrypted with a passphrase that this member does not use, so it may hold the backups of \
+         another cluster\nHint: choose another repository, or give its passphrase with --encrypt"
+    )]
+    OtherPassphrase(String),
     #[error("the trial did not finish within {} s; the repository may hang", TIMEOUT.as_secs())]
     TimedOut,
     #[error(transparent)]
@@ -122,6 +127,8 @@ pub struct TrialResult {
     pub stanzas: Vec<String>,
     pub needs_restart: bool,
     pub repository_host: Option<String>,
+    /// The trial went on without the passphrase, because the stanza exists and is not encrypted.
+    pub has_plain_stanza: bool,
 }
 
 impl PgBackRest {
@@ -177,7 +184,17 @@ impl PgBackRest {
             }
             let needs_restart = self.check_archiving(&proposed, &managed.archive_command).await?;
             check_place(&managed, &proposed.data_dir, deadline).await?;
-            let (listing, stanza) = (repository.json(&["info", IO_TIMEOUT]).await?, &repository.config.stanza);
+            let has_plain_stanza = repository.has_plain_stanza().await?;
+            if has_plain_stanza {
+                let mut plain = proposed.clone();
+                plain.pgbackrest.iter_mut().flat_map(|tool| &mut tool.managed).for_each(|it| it.may_encrypt = false);
+                self.write_files(Some(plain)).await?;
+            }
+            let stanza = &repository.config.stanza;
+            if repository.is_undecrypted().await? {
+                return Err(TrialError::OtherPassphrase(stanza.clone()));
+            }
+            let listing = repository.json(&["info", IO_TIMEOUT]).await?;
             if !info::lacks_stanza(&listing) {
                 let mut found = info::parse(&listing, stanza)?;
                 self.require_own_stanza(stanza.clone(), found.catalog.system_id)?;
@@ -198,7 +215,7 @@ impl PgBackRest {
             let online = if server.role() == Role::Primary { "--online" } else { "--no-online" };
             repository.run(&["stanza-create", IO_TIMEOUT, online, &path]).await?;
             let marks = list(&repository, &marks).await?.iter().filter_map(|name| name.parse().ok()).collect();
-            Ok(TrialResult { marks, needs_restart, ..TrialResult::default() })
+            Ok(TrialResult { marks, needs_restart, has_plain_stanza, ..TrialResult::default() })
         };
         let result: Result<TrialResult, TrialError> = trial.await;
         // The next trial overwrites files that stay.

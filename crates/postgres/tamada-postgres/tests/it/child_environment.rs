@@ -127,6 +127,7 @@ async fn a_lock_path_in_the_environment_does_not_open_a_withheld_stanza() {
             s3_key_secret: None,
             s3_token: None,
             options: Default::default(),
+            may_encrypt: true,
             is_clone_source: false,
         };
         let command = format!("pgbackrest --config={} --stanza=test archive-push %p", managed.config_file().display());

@@ -171,7 +171,7 @@ impl Merge {
             Some(rules) => rules.iter().any(|rule| line::has_secret(rule)),
             None => masked(path, old) != *old,
         };
-        let is_undeclared = matches!(path, ["notify"] | ["backup", "pgbackrest", "stanza"]);
+        let is_undeclared = matches!(path, ["notify"] | ["backup", "encrypted"] | ["backup", "pgbackrest", "stanza"]);
         if is_omitted && (is_basic && !self.is_complete || is_undeclared) {
             return Some(old.clone());
         }
