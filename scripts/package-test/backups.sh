@@ -35,6 +35,7 @@ provide_repository_and_programs() { # HOST
 set_up_backups() {
   local page=docs/operate/backups.md heading
   quietly_on_terminal db1 "$(manual backups 'setup --repo /')" y
+  quietly db1 'tamadactl backups passphrase <main/ca/backup-passphrase'
   for heading in 'Verify a backup' 'Take a backup now' 'List the backups'; do
     quietly_on_terminal db1 "$(commands_under "$heading" $page)"
   done

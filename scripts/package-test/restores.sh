@@ -35,6 +35,7 @@ a_point_in_time_recovery() {
 on_the_spare_host() { quietly_on_terminal db4 "set -e; $(commands_under "$1" $recovery_page)"; }
 
 a_drill() {
+  on db1 'cat main/ca/backup-passphrase' >"$work/db4/root/root/backup-passphrase"
   on_the_spare_host 'Make a copy'
   settle db4 0
   on_the_spare_host 'Check the copy'
@@ -61,6 +62,7 @@ a_disaster() {
   await "the leader has the virtual IP" has_vip "$leader"
   quietly db1 'cmp /etc/tamada{,.lost}/ca.crt'
   await "the cluster owns the stanza" on "$leader" 'journalctl -u tamada | grep "owns the stanza"'
+  quietly db1 'tamadactl backups passphrase <main/ca/backup-passphrase'
   run_as_printed 'Check the result' $recovery_page
 }
 
@@ -86,6 +88,7 @@ drills_and_disasters() {
   make_a_cluster_with_a_past
   provide_repository db4 --read-only
   quietly db1 "$(manual backups 'setup --repo /') --force"
+  quietly db1 'tamadactl backups passphrase <main/ca/backup-passphrase'
   a_point_in_time_recovery
   quietly db1 'tamadactl backup --type incr; tamadactl edit-config --force -p temp_buffers=9MB'
   a_drill

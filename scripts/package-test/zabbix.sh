@@ -22,6 +22,7 @@ make_a_cluster_for_zabbix() {
   quietly db1 "$(zabbix_commands Zabbix) --backup-repo /mnt/backup"
   install_the_generated_hosts
   quietly db1 'tamadactl backups setup --repo /mnt/backup'
+  quietly db1 'tamadactl backups passphrase <main/ca/backup-passphrase'
   settle db1 1
   await "the leader has the virtual IP" has_vip "$leader"
 }

@@ -592,7 +592,7 @@ paths:
               type: object
               properties:
                 repository: {type: string, description: "The proposed backup.repository; without it, the present one is read"}
-                secrets: {type: string, description: "S3 keys, encrypted as in the DCS key secrets"}
+                secrets: {type: string, description: "S3 keys and a passphrase, encrypted as in the DCS key secrets"}
                 mark: {type: integer, description: "The directory to leave in the repository; without it, all are removed"}
       responses:
         "200":
@@ -609,6 +609,7 @@ paths:
                   config_file: {type: [string, "null"]}
                   needs_restart: {type: boolean}
                   repository_host: {type: [string, "null"]}
+                  encryption: {type: string, enum: ["on", "off", plain_stanza]}
         "400": {$ref: "#/components/responses/InvalidBody"}
         "401": {$ref: "#/components/responses/Unauthorized"}
         "403": {$ref: "#/components/responses/Forbidden"}

@@ -110,6 +110,8 @@ impl SecretsKeeper {
         self.status.send_modify(|status| {
             status.key_ids = key_status(view.keys()).key_ids;
             status.revisions = revisions;
+            let tool = view.layers.checked.postgres.pgbackrest.as_ref();
+            status.encrypts_backups = tool.and_then(|tool| Some(tool.managed.as_ref()?.is_encrypted()));
             status.is_primary = matches!(view.server, Server::Leading { .. });
         });
         let next_stage = self.next_rest_stage(view).await;

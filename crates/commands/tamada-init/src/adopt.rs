@@ -91,6 +91,7 @@ pub fn run(
         return Err(AdoptError::Strict.into());
     }
     let directory = output.unwrap_or_else(|| PathBuf::from(&options.name));
+    options.backups.choose_credentials(&directory)?;
     let first = Cluster::new(options.clone(), &[])?.hosts.swap_remove(0);
     if adopt.checks_network && !is_this_host(&first) {
         return Err(AdoptError::OtherHost(first.address).into());
@@ -129,7 +130,7 @@ pub fn run(
     }
     Ok(format!(
         "{changes}\nThe cluster's files are in {}, and the server is unchanged. Install the hosts in any order.\n{}\n\
-         Then move {} off the hosts, to a private place: it has the CA's key and all passwords.",
+         Then move {} off the hosts, to a private place: it has the CA's key, all passwords and the backups' passphrase.",
         directory.display(),
         next_steps(cluster.hosts.iter(), &directory),
         directory.display(),

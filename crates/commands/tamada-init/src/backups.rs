@@ -3,11 +3,14 @@
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
-use tamada_config::backup_repository::set_up;
+use tamada_config::backup_repository::{set_up, with_encryption};
+use tamada_config::secrets::random_password;
 use tamada_model::citus::Group;
 use tamada_model::{Document, RepositoryUrl};
 
 use crate::cluster::Options;
+use crate::error::Error;
+use crate::record::{AUTHORITY_DIR, PASSPHRASE_FILE, Record};
 use crate::render::quoted;
 
 const KEY: &str = "AWS_ACCESS_KEY_ID";
@@ -18,6 +21,7 @@ pub const PASSPHRASE: &str = "PGBACKREST_REPO1_CIPHER_PASS";
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Backups {
     pub repository: Option<RepositoryUrl>,
+    pub declines_encryption: bool,
     pub credentials: Credentials,
     pub restore: Option<Restore>,
 }
@@ -42,7 +46,7 @@ pub struct Credentials {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     s3_token: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    passphrase: Option<String>,
+    pub passphrase: Option<String>,
 }
 
 #[derive(PartialEq, Eq, Debug, thiserror::Error)]
@@ -73,8 +77,8 @@ impl Backups {
         self.urls().any(|url| url.s3.is_some())
     }
 
-    /// A variable that is absent has the value from `recorded`, and an empty one none. Temporary keys are not taken
-    /// over, because they will have expired.
+    /// A variable that is absent has the value from `recorded`, and empty ones stand for no keys. Temporary keys are not
+    /// taken over, because they will have expired. A recorded passphrase is never dropped.
     pub fn read_credentials(
         &mut self,
         variable: impl Fn(&str) -> Option<String>,
@@ -93,11 +97,20 @@ impl Backups {
                 _ => return Err(BackupsError::IncompleteKeys),
             };
         }
-        if self.urls().next().is_some() {
-            self.credentials.passphrase =
-                if variable(PASSPHRASE).is_some() { read(PASSPHRASE)? } else { recorded.passphrase.clone() };
-        }
+        self.credentials.passphrase = read(PASSPHRASE)?.or(recorded.passphrase.clone());
         Ok(())
+    }
+
+    /// For a cluster that is written to `directory`. It gets a passphrase also without a repository, which may be set
+    /// up later. A repeated command keeps the recorded one, and a successor continues its stanza as that is.
+    pub fn choose_credentials(&mut self, directory: &Path) -> Result<(), Error> {
+        let is_successor = self.restore.as_ref().is_some_and(|restore| !restore.is_copy);
+        let passphrase = match Record::read(directory) {
+            Ok(record) => record.options.backups.credentials.passphrase,
+            Err(_) if self.declines_encryption || is_successor => None,
+            Err(_) => Some(random_password().map_err(|_| Error::Random)?),
+        };
+        Ok(self.read_credentials(|name| std::env::var(name).ok(), &Credentials { passphrase, ..Default::default() })?)
     }
 
     /// `name` is the cluster's, and so that of its own stanza.
@@ -147,8 +160,8 @@ impl Backups {
             }
             Some((key, _)) => format!("The hosts use the S3 key {key}.\n"),
         };
-        if passphrase.is_some() {
-            note += &format!("The repository is encrypted, and no restore works without {PASSPHRASE}.\n");
+        if passphrase.is_some() && self.repository.is_some() && !self.declines_encryption {
+            note += &format!("No encrypted backup can be restored without {AUTHORITY_DIR}/{PASSPHRASE_FILE}.\n");
         }
         note
     }
@@ -156,10 +169,11 @@ impl Backups {
 
 /// The lines of `bootstrap.dcs`.
 pub fn dynamic_lines(options: &Options, group: Option<Group>) -> String {
-    let Some(repository) = &options.backups.repository else { return String::new() };
-    let text = tamada_config::yaml::dump(
-        &set_up(&Document::new(), &options.name, group.map(i64::from), Some(repository)).into(),
-    );
+    let mut dynamic = with_encryption(Document::new(), !options.backups.declines_encryption);
+    if let Some(repository) = &options.backups.repository {
+        dynamic = set_up(&dynamic, &options.name, group.map(i64::from), Some(repository));
+    }
+    let text = if dynamic.is_empty() { String::new() } else { tamada_config::yaml::dump(&dynamic.into()) };
     text.lines().map(|line| format!("    {line}\n")).collect()
 }
 
@@ -251,6 +265,21 @@ mod tests {
     }
 
     #[test]
+    fn a_new_cluster_gets_a_passphrase_unless_it_declines_or_continues_a_stanza() {
+        for (line, expected) in [
+            ("a", true),
+            ("a --backup-repo /own --restore-from /b", true),
+            ("a --backup-repo /b --restore", false),
+            ("a --no-backup-encryption", false),
+        ] {
+            let mut options = cluster(line).unwrap().options;
+            options.backups.choose_credentials(Path::new("/absent")).unwrap();
+            assert_eq!(options.backups.credentials.passphrase.is_some(), expected, "{line}");
+            assert_eq!(dynamic_lines(&options, None).contains("encrypted: false"), line.contains("--no-"), "{line}");
+        }
+    }
+
+    #[test]
     fn credentials_come_from_the_environment_and_else_from_the_record() {
         let all = [(KEY, "k"), (KEY_SECRET, "s"), (TOKEN, "t"), (PASSPHRASE, "it's #1")];
         let (none, pass) =
@@ -267,7 +296,7 @@ mod tests {
             (S3, &[], &none, &none),
             (S3, &[], &permanent, &permanent),
             (S3, &[], &temporary.credentials, &passphrase),
-            (S3, &[(KEY, ""), (PASSPHRASE, "")], &permanent, &none),
+            (S3, &[(KEY, ""), (PASSPHRASE, "")], &permanent, &passphrase),
         ] {
             assert_eq!(credentials(url, variables, recorded).unwrap().credentials, *expected, "{variables:?}");
         }

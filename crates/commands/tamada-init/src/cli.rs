@@ -53,6 +53,7 @@ const DATA_DIR: &str = "data-dir";
 const ASYNC: &str = "async";
 const SYNC_STRICT: &str = "sync-strict";
 const BACKUP_REPO: &str = "backup-repo";
+const NO_ENCRYPTION: &str = "no-backup-encryption";
 const RESTORE: &str = "restore";
 const RESTORE_FROM: &str = "restore-from";
 /// The group of the two options above.
@@ -167,6 +168,7 @@ pub fn definition() -> Command {
             option(BACKUP_REPO, "REPOSITORY", "Back up to this shared directory, or to s3://BUCKET/PATH?region=NAME")
                 .value_parser(repository)
                 .conflicts_with(ADOPT),
+            flag(NO_ENCRYPTION, "Do not encrypt the backups, also if they are set up later"),
             output_option("Where to write; default: ./NAME"),
         ])
         .args(restore_arguments().map(|argument| argument.help_heading("Restore from backups")))
@@ -522,6 +524,7 @@ pub fn options(matches: &ArgMatches) -> Options {
         adopted: None,
         backups: Backups {
             repository: one(matches, BACKUP_REPO),
+            declines_encryption: matches.get_flag(NO_ENCRYPTION),
             credentials: Credentials::default(),
             restore: restore(matches),
         },
@@ -552,6 +555,7 @@ pub fn arguments(options: &Options) -> Vec<String> {
     words.extend(options.vips.iter().map(|net| format!("--{VIP}={net}")));
     words.extend(options.clients.iter().map(|net| format!("--{CLIENTS}={net}")));
     words.extend(options.backups.repository.iter().map(|url| format!("--{BACKUP_REPO}={url}")));
+    words.extend(options.backups.declines_encryption.then(|| format!("--{NO_ENCRYPTION}")));
     words.extend(options.is_strict.then(|| format!("--{SYNC_STRICT}")));
     words.extend(options.has_fast_failover.then(|| format!("--{FAST_FAILOVER}")));
     if let Some(Restore { url, is_copy, stanza, target_time, timeline }) = &options.backups.restore {

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use tamada_config::{Environment, LocalConfig, format_errors};
 
 use crate::adopt::Installation;
-use crate::backups::{Credentials, Restore};
+use crate::backups::Restore;
 use crate::cluster::{Cluster, ClusterError, Host, Options, Role, check_equals_signs};
 use crate::error::Error;
 use crate::files::{Batch, PRIVATE, PUBLIC};
@@ -30,7 +30,7 @@ pub fn create(
     if options.backups.restore.as_ref().is_some_and(|restore| !restore.is_copy) && Record::exists(&directory) {
         return crate::successor::create(options, is_port_given, &directory, script);
     }
-    options.backups.read_credentials(|name| std::env::var(name).ok(), &Credentials::default())?;
+    options.backups.choose_credentials(&directory)?;
     let cluster = Cluster::new(options.clone(), &[])?;
     if script.is_strict && Record::read(&directory).is_ok_and(|record| record.is_of(&cluster)) {
         return Ok(up_to_date(&directory));
@@ -54,7 +54,7 @@ pub fn create(
     };
     Ok(format!(
         "Wrote the cluster {} to {}.\n{warnings}{}{note}\n\n{}\n\n\
-         When all hosts are installed, move {} off the hosts, to a private place: it has the CA's key and all passwords.\n\
+         When all hosts are installed, move {} off the hosts, to a private place: it has the CA's key, all passwords and the backups' passphrase.\n\
          It is needed only to add or replace a host, to renew certificates, and when all hosts are lost.",
         cluster.options.name,
         directory.display(),
@@ -178,6 +178,7 @@ pub fn install_steps(name: &str, address: &Address, directory: &Path) -> String 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::backups::Credentials;
     use crate::cluster::tests::cluster;
     use crate::record::Secrets;
 

@@ -11,7 +11,7 @@ use crate::authority::{Authority, Identity};
 use crate::cli;
 use crate::cluster::{Cluster, ClusterError, Host, Options, Role};
 use crate::error::Error;
-use crate::files::{Batch, PRIVATE, PUBLIC, read};
+use crate::files::{Batch, PRIVATE, PUBLIC, read, read_if_present};
 use crate::host::{self, HostArgument};
 use crate::render::CA_CERTIFICATE;
 use crate::secrets_key::{derived_key, derived_restapi_key};
@@ -19,6 +19,9 @@ use crate::secrets_key::{derived_key, derived_restapi_key};
 pub const AUTHORITY_DIR: &str = "ca";
 const KEY: &str = "ca.key";
 pub const DESCRIPTION: &str = "cluster.json";
+/// The passphrase of the backups, for the operator to use, or to write when a cluster begins to encrypt. It overrides the
+/// one in [`DESCRIPTION`].
+pub const PASSPHRASE_FILE: &str = "backup-passphrase";
 /// The key of [`DESCRIPTION`] with the present hosts, once `add` or `replace` has run.
 const HOSTS: &str = "hosts";
 /// The key of [`DESCRIPTION`] with the application hosts, once `client` has run.
@@ -138,7 +141,12 @@ impl Record {
         }
         let text = read(&path)?;
         let parsed = parse(&text).zip(parse_hosts(&text)).zip(parse_applications(&text));
-        let (((options, secrets), hosts), applications) = parsed.ok_or_else(|| damaged(path))?;
+        let (((mut options, secrets), hosts), applications) = parsed.ok_or_else(|| damaged(path))?;
+        match read_if_present(&directory.join(PASSPHRASE_FILE))?.trim() {
+            "" => {}
+            text if text.contains(char::is_control) => return Err(damaged(directory.join(PASSPHRASE_FILE))),
+            text => options.backups.credentials.passphrase = Some(text.to_owned()),
+        }
         let (certificate, key) = (read(&directory.join(CA_CERTIFICATE))?, read(&directory.join(KEY))?);
         let authority = Authority::open(&options.name, Identity { certificate, key });
         let authority = authority.map_err(|_| damaged(directory.join(KEY)))?;
@@ -193,6 +201,13 @@ impl Record {
     pub fn write(&self, batch: &mut Batch) {
         let description = describe(&self.options, &self.secrets);
         self.write_authority(batch);
+        self.write_description(&description, batch);
+    }
+
+    fn write_description(&self, description: &Value, batch: &mut Batch) {
+        if let Some(passphrase) = &self.options.backups.credentials.passphrase {
+            batch.file(self.directory.join(PASSPHRASE_FILE), format!("{passphrase}\n"), PRIVATE);
+        }
         batch.file(self.directory.join(DESCRIPTION), format!("{description:#}\n"), PRIVATE);
     }
 
@@ -238,7 +253,7 @@ impl Record {
         let mut description = describe(&self.options, &self.secrets);
         description[HOSTS] = describe_hosts(cluster);
         description[APPLICATIONS] = json!(cluster.applications);
-        batch.file(self.directory.join(DESCRIPTION), format!("{description:#}\n"), PRIVATE);
+        self.write_description(&description, batch);
     }
 
     /// Plans the description with this cluster's hosts and virtual IPs. Its other keys stay.

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use serde_json::json;
-use tamada_config::secrets::{Name, login};
+use tamada_config::secrets::{Name, Sealed, copy, login, passphrase};
 use tamada_config::{CheckedConfig, Environment, LocalConfig, backup_repository, format_errors, pooler, value_at};
 use tamada_diagnose::NamedCluster;
 use tamada_diagnose::store::NodeStatuses;
@@ -201,9 +201,10 @@ fn options(
         Some(Placement { site: site.to_string(), host: host.name.clone() })
     };
     let text = |path: &str| value_at(document, path).map(tamada_model::document::scalar_text);
+    let stored = Sealed::of(&named.cluster).open(&checked.secrets_keys).merged(copy::load(local));
     let credentials = json!({
         "s3_keys": text("backup.s3_key").zip(text("backup.s3_key_secret")),
-        "passphrase": text("backup.pgbackrest.options.repo1-cipher-pass"),
+        "passphrase": passphrase(&local.with_secrets(stored)),
     });
     let is_adopted = login(local, Name::Superuser).0.as_deref() == Some(ROLES[0]);
     let adopted = is_adopted.then(|| Adopted::of_member(&checked.me.name, &checked.postgres)).transpose()?;
@@ -225,6 +226,7 @@ fn options(
         adopted,
         backups: Backups {
             repository: backup_repository::url(&dynamic),
+            declines_encryption: !backup_repository::may_encrypt(&dynamic),
             credentials: serde_json::from_value(credentials).unwrap_or_default(),
             restore: None,
         },

@@ -309,6 +309,8 @@ codes! {
     RestApiPublic "rest-api-public" doctor(Lasting),
     RaftPasswordWeak "raft-password-weak" doctor(Unnamed),
     RestrictedFinding "restricted-finding" doctor(Lasting),
+    BackupsUnencrypted "backups-unencrypted" doctor(Unnamed),
+    PassphraseUnconfirmed "passphrase-unconfirmed" doctor(Settled),
     SecretsKeyWrong "secrets-key-wrong" doctor(Lasting),
     SecretsNotApplied "secrets-not-applied" doctor(Lasting),
     HbaAdmitsOtherNetwork "hba-admits-other-network" doctor(Unnamed),

@@ -138,6 +138,9 @@ pub struct SecretsStatus {
     pub is_primary: bool,
     /// What it keeps trying. Each text follows the member's name.
     pub pending: Vec<String>,
+    /// Whether it encrypts `backup.repository`. `None` without such a repository.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub encrypts_backups: Option<bool>,
 }
 
 impl SecretsStatus {

@@ -22,11 +22,11 @@ const RAFT_PASSWORD: &str = "7f3a9c41d8e2b6057c1e";
 const REST_PASSWORD: &str = "auth: 'admin:sesame', ";
 
 /// The free space of the test's host is not under the test's control, and neither is its version of PostgreSQL.
-/// Most clusters of the tests have no backups.
+/// Most clusters of the tests have no backups, and only `init::encryption` confirms a passphrase.
 static DOCTOR: LazyLock<Vec<&str>> = LazyLock::new(|| {
     let version = Command::new(pg_bin().join("postgres")).arg("--version").output().unwrap().stdout;
     let major = String::from_utf8(version).unwrap().split(' ').find_map(PgVersion::parse).unwrap().major();
-    let mut codes = vec!["disk-space-low", "disk-inodes-low", "backups-not-configured"];
+    let mut codes = vec!["disk-space-low", "disk-inodes-low", "backups-not-configured", "passphrase-unconfirmed"];
     codes.extend(major.is_untested().then_some("postgres-untested"));
     ["doctor"].into_iter().chain(codes.into_iter().flat_map(|code| ["--ignore", code])).collect()
 });

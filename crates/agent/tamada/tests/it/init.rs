@@ -14,6 +14,7 @@ mod connect;
 mod copies;
 mod declared;
 mod drivers;
+mod encryption;
 mod fast_failover;
 mod hba;
 pub mod hosts;

@@ -45,9 +45,10 @@ use crate::failure::Failure;
 use crate::members::NamedCluster;
 
 /// The commands that act on one Citus group, by default the configured one.
-const FOR_ONE_GROUP: [&str; 16] = [
+const FOR_ONE_GROUP: [&str; 17] = [
     "apply",
     "backup",
+    "backups passphrase",
     "backups setup",
     "backups stanza",
     "backups verify",

@@ -26,8 +26,8 @@ pub enum RepositoryError {
     Section(String),
     #[error(
         "{user} cannot read the backups in {url}: {reason}\n\
-         Hint: check the permissions. Keys for S3 and {PASSPHRASE} must be in the environment of `tamada init`. To install \
-         without this check, give --skip-network-checks."
+         Hint: check the permissions. Keys for S3 and {PASSPHRASE} must be in the environment of `tamada init`; the \
+         original cluster has the latter in ca/backup-passphrase. To install without this check, give --skip-network-checks."
     )]
     Unreadable { user: String, url: String, reason: String },
     #[error("{0} has no backups\nHint: mount the repository there; it has the directories archive and backup.")]
@@ -100,7 +100,16 @@ pub fn check(local: &LocalConfig, user: &User, tries_source: bool) -> Result<Str
         return Err(RepositoryError::WritesToSource(own.to_string(), source.url.to_string()));
     }
     let Some(repository) = reader(local, &source)?.filter(|_| tries_source) else { return Ok(String::new()) };
-    let found = list(&program, &repository, user, source.stanza.as_deref())?;
+    let list = |repository: &ManagedRepository| list(&program, repository, user, source.stanza.as_deref());
+    // The agent reads a stanza that is not encrypted without the passphrase.
+    let found = match list(&repository) {
+        Err(first) if repository.is_encrypted() => match list(&ManagedRepository { may_encrypt: false, ..*repository })
+        {
+            Err(RepositoryError::Unreadable { .. }) => Err(first),
+            plain => plain,
+        },
+        found => found,
+    }?;
     Ok(match source.is_copy || source.stanza.is_some() || found.iter().any(|name| name == stanza) {
         true => String::new(),
         false => format!(
@@ -163,7 +172,9 @@ fn list(
             unreadable(format!("they are encrypted, and `tamada init` had no {PASSPHRASE}"))
         }
         (Some(message), _) if ["[CryptoError]", "[FormatError]"].iter().any(|kind| message.starts_with(kind)) => {
-            unreadable(format!("{PASSPHRASE} does not fit them, or their file backup.info is damaged"))
+            unreadable(format!(
+                "they are encrypted, and {PASSPHRASE} was not set or does not fit them; or their file backup.info is damaged"
+            ))
         }
         (Some(message), _) => {
             let lines = message.lines().take(2).take_while(|line| !line.starts_with("***"));

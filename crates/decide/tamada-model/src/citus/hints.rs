@@ -6,9 +6,10 @@ use std::borrow::Cow;
 const PROGRAMS: [&str; 2] = ["tamadactl ", "patronictl "];
 
 /// The commands that would fail, or act on other groups, without the option. A subcommand precedes its parent.
-const COMMANDS: [&str; 35] = [
+const COMMANDS: [&str; 36] = [
     "apply",
     "backup",
+    "backups passphrase",
     "backups setup",
     "backups stanza",
     "backups verify",

@@ -39,6 +39,11 @@
 - name: Read the dynamic configuration
   ansible.builtin.import_tasks: export.yml
 
+# The control machine's copy is the operator's own. A directory from an earlier release has none.
+- name: Confirm the passphrase of the backups
+  ansible.builtin.include_tasks: passphrase.yml
+  when: tamada_has_repository and (tamada_path ~ '/ca/backup-passphrase') is file and not ansible_check_mode
+
 # Without a restart, archiving may not have begun.
 - name: Verify the first backup
   ansible.builtin.import_tasks: backup.yml

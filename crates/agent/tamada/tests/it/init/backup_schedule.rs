@@ -181,8 +181,10 @@ fn the_stanza_of_another_cluster_is_left_alone() {
         set_up(&hosts);
         let create = "initdb -N other && pgbackrest --no-config --stanza=other --repo1-path=$PWD/repo \
                       --pg1-path=$PWD/other --lock-path=$PWD --log-level-file=off --no-online stanza-create";
-        hosts.succeeds(0, create);
-        let read = || hosts.succeeds(0, "cat repo/*/other/*.info");
+        let cipher =
+            "PGBACKREST_REPO1_CIPHER_TYPE=aes-256-cbc PGBACKREST_REPO1_CIPHER_PASS=$(cat main/ca/backup-passphrase)";
+        hosts.succeeds(0, &format!("export {cipher}; {create}"));
+        let read = || hosts.succeeds(0, "cksum repo/*/other/*.info");
         let before = read();
         ctl(&hosts, "edit-config --force -s backup.pgbackrest.stanza=other");
         fails(&hosts, "backup", "holds backups of system ID");

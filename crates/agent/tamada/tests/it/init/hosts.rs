@@ -100,6 +100,12 @@ impl Hosts {
         let home = self.home(host).display().to_string();
         let command = command.replace("/etc/tamada/", &format!("{home}/etc/"));
         let path = format!("{}:{}:$PATH", self.cluster.base.display(), pg_bin().display());
+        // The operator has the first cluster's passphrase at hand for a restore, unless the command sets another.
+        let passphrase = fs::read_to_string(self.home(0).join("main/ca/backup-passphrase")).ok();
+        let command = match passphrase.filter(|_| command.contains(" --restore")) {
+            Some(passphrase) => format!("export PGBACKREST_REPO1_CIPHER_PASS='{}'; {command}", passphrase.trim()),
+            None => command,
+        };
         let file = if self.is_witness(host) { "witness.yml" } else { "tamada.yml" };
         format!("cd '{home}'; export HOME=$PWD PATH=\"{path}\" PATRONICTL_CONFIG_FILE=$PWD/etc/{file}\n{command}")
     }

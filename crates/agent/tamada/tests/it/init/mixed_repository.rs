@@ -11,6 +11,7 @@ fn drill(hosts: &Hosts, repo: &str) {
     let script = format!(
         "set -ef; export PGHOST=$PWD PGUSER=postgres
          printf '%s\\n' [global] repo1-path={repo} log-level-file=off lock-path=$PWD spool-path=$PWD start-fast=y \
+             repo1-cipher-type=aes-256-cbc repo1-cipher-pass=$(cat ../home-0/main/ca/backup-passphrase) \
              [main] pg1-path={data} pg1-socket-path=$PWD > drill.conf
          tool=\"pgbackrest --config=$PWD/drill.conf --stanza=main\"
          $tool restore

@@ -29,6 +29,12 @@ pub(super) fn destroy(hosts: &mut Hosts, host: usize) {
     hosts.succeeds(host, &format!("rm -rf etc postgresql main /var/run/postgresql/.s* {}*", data(hosts, host)));
 }
 
+/// The command that prints the clusters' records on the first host.
+fn records(repo: &str) -> String {
+    let tool = "pgbackrest --config=$HOME/postgresql/main/pgbackrest-main-db1/pgbackrest.conf --stanza=main";
+    format!("cd {repo}; for file in archive/main/*/tamada-*.json; do {tool} repo-get $file; done")
+}
+
 fn data(hosts: &Hosts, host: usize) -> String {
     hosts.cluster.data_dir(host).display().to_string()
 }
@@ -94,7 +100,7 @@ fn a_drill_leaves_the_backups_alone_even_with_the_wrong_command() {
         sql(&hosts, 0, "insert into t values (2)");
         archive_wal(&hosts, 0);
         for setting in ["7MB", "barred"] {
-            shows(&hosts, 0, &format!("cat {repo}/archive/main/*/tamada-*.json"), setting);
+            shows(&hosts, 0, &records(&repo), setting);
         }
         let files = format!("cd {repo}; find . -name '*.history' -o -name 'tamada-*' -o -name backup.manifest | sort");
         let before = hosts.succeeds(0, &files);
@@ -212,7 +218,7 @@ fn a_lost_cluster_comes_back_whole_and_its_original_gives_way() {
         let (dumped, configuration) = (hosts.succeeds(primary, dump), hosts.succeeds(0, "tamadactl show-config"));
         let rotated = password(&hosts, 0);
         archive_wal(&hosts, primary);
-        let record = shows(&hosts, 0, &format!("cat {repo}/archive/main/*/tamada-*.json"), "0 3 * * sat");
+        let record = shows(&hosts, 0, &records(&repo), "0 3 * * sat");
         assert!(!record.contains(rotated.trim()) && !record.contains(first_password.trim()));
         (0..3).for_each(|host| hosts.cluster.kill_host(host));
 

@@ -26,7 +26,7 @@ fn copied(hosts: &Hosts, host: usize, name: &str) -> String {
 }
 
 #[test]
-fn a_successor_keeps_the_ca_and_the_virtual_ip_and_no_secret() {
+fn a_successor_keeps_the_ca_the_virtual_ip_and_the_passphrase_and_no_other_secret() {
     on_hosts(1, |hosts| {
         let restore = "tamada init --name main db1=10.0.0.1 --backup-repo /mnt/backup --restore";
         let report = hosts.succeeds(0, &format!("{restore} -o unkept"));
@@ -59,7 +59,8 @@ fn a_successor_keeps_the_ca_and_the_virtual_ip_and_no_secret() {
         let former = secrets("before/ca/cluster.json");
         let new = secrets("main/db3/tamada.yml");
         assert_eq!([secrets("main/db4/tamada.yml"), secrets("main/ca/cluster.json")], [new.as_str(); 2]);
-        assert!(new.lines().count() == 7 && former.lines().all(|secret| !new.contains(secret)));
+        let kept: Vec<_> = former.lines().filter(|secret| new.contains(secret)).collect();
+        assert_eq!((new.lines().count(), kept), (8, vec![secrets("before/ca/backup-passphrase").trim()]));
         hosts.succeeds(0, "! grep -xFf before/app1/pgbouncer.users main/app1/pgbouncer.users");
         refused(&hosts, &copied(&hosts, 0, "db1"), "is for the successor of the cluster that is installed here");
     });
@@ -78,7 +79,6 @@ fn install_tries_what_a_restore_needs() {
         for (environment, options, expected) in [
             ("", "--name staging --restore-from $PWD/empty", "empty has no backups"),
             ("", &format!("{copy} --stanza other"), "no backups in the stanza other, only in: main"),
-            ("PGBACKREST_REPO1_CIPHER_PASS=x", copy, "does not fit them"),
             ("", "--name main --restore-from $PWD/repository --backup-repo $PWD/alias", "are the same directory"),
         ] {
             refused(&hosts, &install(environment, options), expected);
@@ -195,7 +195,7 @@ fn an_encrypted_repository_in_s3_is_restored_with_temporary_keys_or_an_instance_
             assert!(refusal.contains(expected) && !refusal.contains(&secret), "{refusal}");
         };
         refusal(&format!("{no_keys} {passphrase}"), "IAM role");
-        refusal(&keys, "they are encrypted");
+        refusal(&format!("{keys} PGBACKREST_REPO1_CIPHER_PASS="), "they are encrypted");
         refusal(&format!("{keys} PGBACKREST_REPO1_CIPHER_PASS=wrong"), "does not fit them");
         refusal(&format!("{keys} AWS_SECRET_ACCESS_KEY=wrong {passphrase}"), "403");
         role.set(temporary_keys(&hosts)).unwrap();
@@ -204,7 +204,9 @@ fn an_encrypted_repository_in_s3_is_restored_with_temporary_keys_or_an_instance_
 
         // The kept directory has the passphrase.
         lose_data(&mut hosts, 0);
-        let keys = format!("rm -r etc; AWS_ACCESS_KEY_ID=tester AWS_SECRET_ACCESS_KEY={SECRET} AWS_SESSION_TOKEN=");
+        let keys = format!(
+            "rm -r etc; PGBACKREST_REPO1_CIPHER_PASS= AWS_ACCESS_KEY_ID=tester AWS_SECRET_ACCESS_KEY={SECRET} AWS_SESSION_TOKEN="
+        );
         start_alone(&mut hosts, 0, &keys, &format!("--backup-repo {url} --restore"));
         assert_eq!(sql(&hosts, 0, "table t"), "1");
     });

@@ -96,7 +96,9 @@ fn a_cluster_from_init_keeps_its_stanza_and_is_restored_from_its_old_backup() {
         if release.contains(" 0.1.") {
             return eprintln!("{} has no `tamada init`", release.trim());
         }
-        hosts.succeeds(0, "tamada init --name main db1=10.0.0.1 db2=10.0.0.2 --witness 10.0.0.3");
+        // No release up to 0.6.0 encrypts by itself.
+        let plain = "$(tamada init --help | grep -om1 -- --no-backup-encryption)";
+        hosts.succeeds(0, &format!("tamada init --name main db1=10.0.0.1 db2=10.0.0.2 --witness 10.0.0.3 {plain}"));
         NAMES.into_iter().enumerate().for_each(|(host, name)| hosts.set_up(host, name));
         hosts.wait_for_replicas(0, usize::from(!release.contains(" 0.2.")));
         // A cluster of 0.2.0 is asynchronous, and may lose the last row in the failover.
@@ -114,9 +116,17 @@ fn a_cluster_from_init_keeps_its_stanza_and_is_restored_from_its_old_backup() {
         let terms = format!("grep -ohE '\"term\": ?[0-9]+' {repository}/archive/main/*/tamada-*.json | tr -cd 0-9");
         wait("the cluster has claimed its stanza", || (hosts.succeeds(0, &terms) == "1").then_some(()));
         fail_over(&mut hosts);
-        let findings = hosts.run(0, "tamadactl doctor").unwrap_err();
-        assert!(findings.contains("rest-api-public"), "{findings}");
-        hosts.succeeds(0, "tamadactl edit-config --force -s private_api=true");
+        let config = hosts.succeeds(0, "tamadactl show-config");
+        if config.contains("repository:") && !config.contains("encrypted:") {
+            let warns = |findings: &String| findings.contains("backups-unencrypted");
+            wait("doctor names the plain repository", || hosts.run(0, "tamadactl doctor").err().filter(warns));
+            hosts.succeeds(0, "tamadactl edit-config --force -s backup.encrypted=false");
+        }
+        if !config.contains("private_api") {
+            let findings = hosts.run(0, "tamadactl doctor").unwrap_err();
+            assert!(findings.contains("rest-api-public"), "{findings}");
+            hosts.succeeds(0, "tamadactl edit-config --force -s private_api=true");
+        }
         hosts.wait_until_healthy(0);
 
         let later_rows = "after the restore point\nafter the upgrade\nafter the failover";

@@ -1,5 +1,7 @@
-//! Checks that every member can decrypt the cluster's secrets, and has applied them.
+//! Checks that every member can decrypt the cluster's secrets, and has applied them, and that the backups are
+//! encrypted with a passphrase that the operator has.
 
+use tamada_config::backup_repository::may_encrypt;
 use tamada_config::secrets::{Name, Sealed};
 use tamada_wire::diagnostics::SecretsStatus;
 
@@ -36,6 +38,29 @@ pub fn check(input: &Input<'_>, findings: &mut Findings) {
             let hint = "remove the cause; the agent retries every 5 s";
             findings.warn(Code::SecretsNotApplied, format!("{name} {pending}")).on(name).hint(hint);
         }
+    }
+    encryption(input, &sealed, findings);
+}
+
+/// Both cures store the passphrase as a secret of the cluster, so a cluster without `secrets.key` is left out.
+fn encryption(input: &Input<'_>, sealed: &Sealed, findings: &mut Findings) {
+    let (scope, leader) = (input.scope, input.leader().filter(|leader| key_id(leader, Name::Passphrase).is_some()));
+    let config = input.cluster.keys.config.as_ref();
+    match leader.and_then(|leader| status(leader)?.encrypts_backups) {
+        Some(true) if sealed.key_id(Name::Passphrase).is_none() => {
+            let message = "no backup can be restored without the passphrase, which may exist only on the hosts";
+            findings.warn(Code::PassphraseUnconfirmed, message).hint(format!(
+                "keep {scope}/ca off the hosts, and give its file backup-passphrase as standard input to: tamadactl \
+                 backups passphrase {scope}"
+            ));
+        }
+        Some(false) if config.is_some_and(|config| may_encrypt(&config.value)) => {
+            findings.warn(Code::BackupsUnencrypted, "the backups are not encrypted").hint(format!(
+                "move to an empty repository: tamadactl backups setup {scope} --repo NEW --encrypt; or accept that: \
+                 tamadactl edit-config {scope} -s backup.encrypted=false"
+            ));
+        }
+        Some(_) | None => {}
     }
 }
 

@@ -334,7 +334,7 @@ impl Life {
     /// The disk of the machine that runs the tests is not the cluster's fault.
     pub fn findings(&self) -> Vec<Finding> {
         let (report, is_green) = self.until("doctor reports", || {
-            let result = self.try_ctl("doctor --ignore disk-space-low --ignore disk-inodes-low -f json 2>/dev/null");
+            let result = self.try_ctl("doctor --ignore disk-space-low --ignore disk-inodes-low --ignore passphrase-unconfirmed -f json 2>/dev/null");
             let (Ok(output) | Err(output)) = &result;
             Ok((serde_json::from_str::<Value>(output).map_err(|_| output.clone())?, result.is_ok()))
         });

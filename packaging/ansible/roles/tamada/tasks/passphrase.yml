@@ -1,0 +1,14 @@
+---
+# An earlier release has neither the finding nor the command.
+- name: Ask doctor whether the passphrase is confirmed
+  ansible.builtin.command: tamadactl doctor
+  changed_when: false
+  failed_when: false
+  register: tamada_findings
+
+- name: Supply the control machine's copy
+  ansible.builtin.include_tasks: ctl.yml
+  vars:
+    tamada_arguments: [backups, passphrase]
+    tamada_input: "{{ lookup('ansible.builtin.file', tamada_path ~ '/ca/backup-passphrase') }}"
+  when: "'passphrase-unconfirmed' in tamada_findings.stdout"
