@@ -88,11 +88,10 @@ recover_the_database_of_zabbix() {
   quietly zabbix 'systemctl restart zabbix-server'
   zabbix_api collects
   quietly zabbix "$(grep 'systemctl stop' <<<"$commands")"
-  quietly db1 "$(timescaledb_block 'Jobs after a recovery' 1)"
   quietly db1 "$(grep pitr <<<"$commands" | sed "s/'.*'/'$target'/") --force"
   settle db1 1
   if runs_jobs; then fail "TimescaleDB's jobs run after the recovery."; fi
-  quietly db1 "$(timescaledb_block 'Jobs after a recovery' 2)"
+  quietly db1 "$(timescaledb_block 'Jobs after a recovery' 1)"
   settle db1 1
   await "TimescaleDB's jobs run again" runs_jobs
   await "the leader has the virtual IP" has_vip "$leader"

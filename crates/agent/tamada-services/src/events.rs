@@ -12,6 +12,7 @@ mod file;
 mod inspect;
 mod send;
 mod slots;
+mod subscriptions;
 mod webhook;
 pub mod witness;
 
@@ -168,6 +169,7 @@ async fn start_services(shared: Arc<Shared>, agent: Handle, found_primary: bool)
     // These follow every report, and waking another thread would cost more than their work.
     let _on_the_agents_thread = agent.enter();
     shared.context.spawn(slots::Gaps::new(shared.clone()));
+    shared.context.spawn(subscriptions::Keeper::new(shared.clone()));
     shared.context.spawn(Recorder { detector: shared.new_detector(found_primary), shared: shared.clone() });
 }
 

@@ -1,5 +1,7 @@
 //! What members make of a dynamic configuration, computed without any member's local configuration.
 
+pub mod subscriptions;
+
 use tamada_model::{Document, PermanentSlot, Settings};
 
 pub use crate::last_valid::{LAST_VALID, Resolved, in_force, resolve};

@@ -9,11 +9,13 @@ use crate::redact::MASK;
 use crate::rows::{self, Kind, Row};
 
 /// The keys that a file cannot change, with the commands that do.
-pub const OF_OPERATIONS: [(&str, &str); 5] = [
+pub const OF_OPERATIONS: [(&str, &str); 7] = [
     ("pause", "pause or resume"),
     ("standby_cluster", "promote-cluster or demote-cluster"),
     ("isolated", "edit-config"),
     ("vip_withheld", "edit-config"),
+    ("on_hold", "start-jobs"),
+    ("subscriptions", "edit-config"),
     ("poolers", "pooler"),
 ];
 pub const SLOT_SECTIONS: [&str; 3] = ["slots", "permanent_slots", "permanent_replication_slots"];

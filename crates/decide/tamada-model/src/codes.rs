@@ -281,6 +281,8 @@ codes! {
     StanzaPending "stanza-pending" doctor(Lasting),
     SettingsNotSaved "settings-not-saved" doctor(Lasting),
     Isolated "isolated" doctor(Note),
+    JobsOnHold "jobs-on-hold" doctor(Lasting),
+    SubscriptionGap "subscription-gap" doctor(AtOnce),
     NotRestorable "not-restorable" doctor(Event(EventKind::NotRestorable)),
     BackupDamaged "backup-damaged" doctor(Event(EventKind::BackupDamaged)),
     ExpiryHeld "expiry-held" doctor(Event(EventKind::ExpiryHeld)),

@@ -118,6 +118,7 @@ kinds! {
     SlotRecreated "slot-recreated" (Warning),
     SlotNotCarriedOver "slot-not-carried-over" (Critical),
     UndeclaredSlotDropped "undeclared-slot-dropped" (Warning),
+    SubscriptionChanged "subscription-changed" (Info),
     DcsLost "dcs-lost" (Critical until DcsBack),
     DcsBack "dcs-back" (Info),
     DcsNodeLost "dcs-node-lost" (Warning until DcsNodeBack),

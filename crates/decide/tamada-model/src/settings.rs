@@ -234,6 +234,7 @@ pub struct PostgresConfig {
     pub is_standby_cluster: bool,
     /// The cluster is a copy in which no background worker may start.
     pub is_isolated: bool,
+    pub hold: crate::hold::Hold,
     /// A standby cluster's `restore_command` and `archive_cleanup_command`, for members that follow another member.
     pub source_archive: BTreeMap<String, String>,
     /// A standby cluster's `recovery_min_apply_delay`, for a member that currently has no upstream.

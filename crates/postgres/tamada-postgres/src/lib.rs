@@ -65,6 +65,7 @@ mod slots;
 mod stall;
 mod state;
 mod storage;
+mod subscriptions;
 mod supervisor;
 mod synchronous;
 #[cfg(test)]
@@ -95,6 +96,7 @@ pub use slots::{SlotGap, SlotIdentity};
 pub use stall::DatabaseDuty;
 pub use storage::DiskSpace;
 pub use storage::aside::{SetAside, data_set_aside};
+pub use subscriptions::Subscription;
 pub use supervisor::Postgres;
 pub use tools::has_waldump;
 pub use upgrade::MajorUpgrade;

@@ -57,6 +57,7 @@ pub(crate) fn config() -> PostgresConfig {
         source_delay: None,
         is_standby_cluster: false,
         is_isolated: false,
+        hold: Default::default(),
         create_replica_methods: vec!["basebackup".into()],
         methods: Default::default(),
         basebackup: Value::Null,

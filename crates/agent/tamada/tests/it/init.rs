@@ -31,6 +31,7 @@ mod sites;
 mod standby_slots;
 mod store;
 mod subnets;
+mod subscriber;
 mod subscription;
 mod successor;
 

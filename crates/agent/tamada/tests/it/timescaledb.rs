@@ -180,6 +180,27 @@ fn a_restore_to_before_an_update_names_the_library_that_it_needs() {
 
 #[test]
 #[ignore = "make test-all"]
+fn after_a_recovery_no_job_is_scheduled_until_the_command() {
+    let cluster = with_timescaledb();
+    let schedulers = "select count(*) from pg_stat_activity where datname = 'zabbix' and backend_type ~ 'Scheduler'";
+    let runs_jobs = || (zabbix(&cluster, cluster.leader()?, schedulers).ok()? == "1").then_some(());
+    wait("the scheduler runs", runs_jobs);
+    let time =
+        time_before(&cluster, || drop(zabbix(&cluster, 0, "select drop_chunks('history', 1700300000)").unwrap()));
+    let output = ctl(&cluster, &format!("pitr --force --target-time {time}"), 0);
+    assert_contains(&output, &["On hold: TimescaleDB's jobs.", "start-jobs test"]);
+    zabbix(&cluster, 0, "insert into history values (1, 1700000001, 0)").unwrap();
+    for index in 0..2 {
+        let state = "select count(*), current_setting('timescaledb.max_background_workers') from history";
+        wait("the member has the rows", || (zabbix(&cluster, index, state).ok()? == "1001|0").then_some(()));
+    }
+    assert_eq!(runs_jobs(), None);
+    ctl(&cluster, "start-jobs --force", 0);
+    wait("the scheduler runs again", runs_jobs);
+}
+
+#[test]
+#[ignore = "make test-all"]
 fn the_manuals_recipe_restores_a_hypertable() {
     let cluster = with_timescaledb();
     let digest = "select count(*), sum(value), (select count(*) from show_chunks('history')) from history";

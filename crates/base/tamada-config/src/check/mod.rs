@@ -81,6 +81,7 @@ pub struct CheckedConfig {
     pub watchdog: WatchdogConfig,
     pub notify: NotifyConfig,
     pub backup_schedule: BackupSchedule,
+    pub synchronous_subscriptions: bool,
     pub pgbouncer: Option<PgBouncerConfig>,
     pub router: Option<RouterConfig>,
     pub vip: VipConfig,
@@ -155,6 +156,7 @@ fn check_with(
     warnings.extend(crate::backup_repository::apply(&mut postgres, &dynamic_in_force, &effective));
     citus::imply_parameters(&mut postgres);
     postgres.is_isolated = crate::restored::is_isolated(&dynamic_in_force);
+    postgres.hold = crate::dynamic::subscriptions::hold(&dynamic_in_force);
     warnings.extend(citus::warning(&effective));
     warnings.extend(authentication::warnings(&effective));
     let dcs = dcs::dcs_config(&effective, local.environment());
@@ -176,6 +178,7 @@ fn check_with(
         watchdog: watchdog::watchdog(&effective),
         notify: notify::notify(&effective),
         backup_schedule: backup_schedule(&dynamic_in_force),
+        synchronous_subscriptions: rows::row!("synchronous_subscriptions").flag(&dynamic_in_force),
         pgbouncer: pgbouncer::pgbouncer(&effective, &dynamic_in_force, &mut warnings),
         vip: vip::vip(local, &effective, &dynamic_in_force, &postgres, &mut warnings),
         me,

@@ -82,6 +82,7 @@ pub fn postgres(
         recovery_conf: section(effective, key!("postgresql.recovery_conf")).cloned().unwrap_or_default(),
         is_standby_cluster: settings.standby_cluster.is_some(),
         is_isolated: false,
+        hold: Default::default(),
         source_archive: source_archive(settings),
         source_delay: settings.standby_cluster.as_ref().and_then(|source| source.recovery_min_apply_delay.clone()),
         methods: methods(effective, &create_replica_methods),

@@ -87,6 +87,14 @@ pub(super) const ROWS: &[Row] = table![
     dynamic("pause", Kind::Truthy).default("false"),
     /// The cluster is a [copy](../operate/disaster-recovery.md#staging-copies) without background workers. A change needs a restart of PostgreSQL.
     dynamic("isolated", Kind::Bool).default("false"),
+    /// The parameters that keep subscriptions and jobs [from running after a restore](restores.md#work-that-waits). The
+    /// leader sets it, and `tamadactl start-jobs` removes it.
+    dynamic("on_hold", Kind::Text),
+    /// In a synchronous mode, set `synchronous_commit = on` on each subscription that would
+    /// [confirm rows](slots.md#the-cluster-as-a-subscriber) before a standby has them.
+    dynamic("synchronous_subscriptions", Kind::Bool).default("true"),
+    /// The leader's record of each subscription, by OID. Remove an entry to accept its `subscription-gap`.
+    dynamic("subscriptions", Kind::Map).default("{}"),
     /// Why no member takes a virtual IP. The leader sets it if the cluster [may have been
     /// replaced](../operate/virtual-ip.md#after-a-long-outage), and you remove it.
     dynamic("vip_withheld", Kind::Text),

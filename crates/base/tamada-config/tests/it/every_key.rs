@@ -24,7 +24,8 @@ enum Source {
 static BASE: LazyLock<CheckedConfig> = LazyLock::new(|| checked(&with("")));
 
 /// Keys whose values have a syntax of their own.
-const SPECIAL_VALUES: [(&str, [&str; 2]); 12] = [
+const SPECIAL_VALUES: [(&str, [&str; 2]); 13] = [
+    ("on_hold", ["max_logical_replication_workers", "cron.launch_active_jobs"]),
     ("webhook", ["http://a:1", "http://b:2"]),
     ("url", ["http://a:1", "http://b:2"]),
     ("proxy", ["http://a:1", "http://b:2"]),
@@ -165,7 +166,8 @@ fn is_obeyed_or_named(row: &Row, source: Source) -> bool {
 }
 
 fn keys() -> impl Iterator<Item = &'static Row> {
-    rows::all().filter(|row| row.kind != Kind::Section)
+    // `subscriptions` is the leader's record and no setting, so it is read from the DCS key itself.
+    rows::all().filter(|row| row.kind != Kind::Section && row.path != "subscriptions")
 }
 
 #[test]

@@ -343,6 +343,12 @@ fn cluster_actions(prog: &str) -> Vec<Command> {
             flag(QUIET, "Do not show the diff").short('q'),
             accept(const { &[UnsafeSettings.text(), TwoPrimaries.text()] }),
         ]),
+        command(
+            "start-jobs",
+            "Start the subscriptions and jobs that wait after a restore",
+            [cluster(), group(), force()],
+        )
+        .arg(accept(HARMS_OF_SWITCHOVER)),
         command("demote-cluster", "Turn the cluster into a standby cluster", [cluster(), group(), force()]).args([
             option(HOST, "HOST", "The host to stream from; separate several with commas"),
             option(PORT, "PORT", "The port to stream from").value_parser(Kind::Integer),

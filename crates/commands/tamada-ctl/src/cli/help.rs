@@ -205,6 +205,11 @@ const HELP: &[Help] = &[
     ),
     Help::new("tamadactl store", "reference/embedded-store.md", &["sudo tamadactl store status"]),
     Help::new(
+        "tamadactl start-jobs",
+        "operate/point-in-time-recovery.md#Start the subscriptions and jobs",
+        &["sudo tamadactl start-jobs"],
+    ),
+    Help::new(
         "tamadactl store add",
         "reference/embedded-store.md#Add a voter",
         &["sudo tamadactl store add 10.0.0.4:2222"],

@@ -30,6 +30,7 @@ mod remove;
 mod restart;
 mod show_config;
 mod silence;
+mod start_jobs;
 mod store;
 mod switchover;
 mod upgrade;
@@ -118,6 +119,7 @@ pub async fn run(ctx: &mut Context, command: &str, args: &Args) -> Result<(), Fa
         "restart" => restart::run(ctx, args).await,
         "resume" => pause::run(ctx, args, pause::Action::Resume).await,
         "show-config" => show_config::run(ctx, args).await,
+        "start-jobs" => start_jobs::run(ctx, args).await,
         "store add" => store::add(ctx, args).await,
         "store promote" => store::promote(ctx, args).await,
         "store recover" => store::recover(ctx, args).await,

@@ -22,6 +22,7 @@ mod services;
 mod sites;
 mod slot_wal;
 mod stanza;
+mod subscriptions;
 #[cfg(test)]
 mod tests;
 mod upgrade;

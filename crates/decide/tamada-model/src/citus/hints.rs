@@ -6,7 +6,7 @@ use std::borrow::Cow;
 const PROGRAMS: [&str; 2] = ["tamadactl ", "patronictl "];
 
 /// The commands that would fail, or act on other groups, without the option. A subcommand precedes its parent.
-const COMMANDS: [&str; 36] = [
+const COMMANDS: [&str; 37] = [
     "apply",
     "backup",
     "backups passphrase",
@@ -41,6 +41,7 @@ const COMMANDS: [&str; 36] = [
     "restart",
     "resume",
     "show-config",
+    "start-jobs",
     "switchover",
     "upgrade",
 ];

@@ -7,6 +7,7 @@ use tamada_model::controlled::{self, CONTROLLED, Controlled};
 use tamada_model::document::scalar_text;
 use tamada_model::{Document, PostgresConfig, units};
 
+use super::hold;
 use super::parameters::Parameters;
 
 /// Removed in PostgreSQL 13; its value is converted to `wal_keep_size`.
@@ -69,5 +70,7 @@ fn configured(name: &str, parameters: &Document) -> Option<Value> {
 /// `--name=value` for each parameter that belongs on the command line, in the order of the table.
 pub(crate) fn command_line(parameters: &Parameters) -> Vec<String> {
     let names = CONTROLLED.iter().map(|row| row.name).filter(|name| is_on_command_line(name));
-    names.filter_map(|name| Some(format!("--{name}={}", parameters.get(name)?))).collect()
+    let held = parameters.iter().filter(|(name, value)| hold::is_pinned(name, value)).map(|(name, _)| name.as_str());
+    let option = |name: &str| Some(format!("--{name}={}", parameters.get(name)?));
+    names.filter_map(option).chain(held.filter_map(option)).collect()
 }

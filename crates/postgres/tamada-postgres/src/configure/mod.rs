@@ -6,6 +6,7 @@ pub(crate) mod compare;
 pub(crate) mod controlled;
 pub(crate) mod converge;
 pub mod files;
+mod hold;
 pub mod last_good;
 pub(crate) mod libraries;
 mod next_start;
@@ -27,6 +28,7 @@ use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use tamada_model::PostgresConfig;
+use tamada_model::hold::Hold;
 use tokio::sync::OwnedMutexGuard;
 
 use crate::callbacks::Callbacks;
@@ -63,6 +65,8 @@ pub struct Configurator {
     hba: Hba,
     pgbackrest: PgBackRest,
     aliases: Guarded<Aliases>,
+    /// What `hold.rs` has found in the data directory; `None` until it has looked.
+    restored_hold: Guarded<Option<Option<Hold>>>,
     /// Held while a configuration is computed and written, so that an older one cannot overwrite a newer one.
     config_lock: Arc<tokio::sync::Mutex<()>>,
     /// The number of changes of `synchronous_standby_names` in progress. While there is one, the probed value may be
@@ -91,6 +95,7 @@ impl Configurator {
             hba: hba.clone(),
             pgbackrest: pgbackrest.clone(),
             aliases: Guarded::default(),
+            restored_hold: Guarded::default(),
             config_lock: Arc::default(),
             sync_names_writers: Arc::default(),
         }

@@ -46,6 +46,7 @@ impl Configurator {
             problems.extend(conf.last_good.replace_blocked(&mut parameters));
             conf.pending.report(Step::Parameters, problems);
         });
+        self.apply_hold(config, &mut parameters).await?;
         Ok(parameters)
     }
 

@@ -16,7 +16,7 @@ use super::compare::{Setting, automatic_wal_buffers};
 use super::converge::{RETRY, SLOW_RETRY};
 use super::parameters::{Parameters, SYNC_NAMES, manages_sync_names};
 use super::pending::Step;
-use super::{Configurator, controlled, files, recovery};
+use super::{Configurator, controlled, files, hold, recovery};
 use crate::PgError;
 use crate::connect::StatementTimeout;
 use crate::process::pid_file::{self, Status};
@@ -224,7 +224,7 @@ impl ServerView {
 
     /// The command line wins over the files, and a parameter that is no longer set returns to its default.
     fn value_at_next_start<'a>(&'a self, setting: &'a Setting, written: &'a Parameters) -> Option<&'a str> {
-        let on_command_line = written.get(&setting.name).filter(|_| controlled::is_on_command_line(&setting.name));
+        let on_command_line = written.get(&setting.name).filter(|value| is_on_command_line(&setting.name, value));
         let was_set = ["configuration file", "command line"].contains(&setting.source.as_str());
         let in_files = || self.last_entry(&setting.name).map(|entry| &entry.value);
         on_command_line.or_else(in_files).or(was_set.then_some(&setting.boot_value)).map(String::as_str)
@@ -273,7 +273,7 @@ impl ServerView {
     /// Entries that the server cannot apply, and written values that another file overrides.
     fn problems(&self, written: &Parameters, manages_sync_names: bool) -> PendingConfiguration {
         let mut problems = PendingConfiguration::new();
-        for (name, value) in written.iter().filter(|(name, _)| !controlled::is_on_command_line(name)) {
+        for (name, value) in written.iter().filter(|(name, value)| !is_on_command_line(name, value)) {
             let Some(entry) = self.last_entry(name) else { continue };
             let same = |setting: &Setting| setting.equal(value, &entry.value);
             // The same value is wrong too, because the next change of the standbys would have no effect.
@@ -292,6 +292,10 @@ impl ServerView {
         }
         problems
     }
+}
+
+fn is_on_command_line(name: &str, value: &str) -> bool {
+    controlled::is_on_command_line(name) || hold::is_pinned(name, value)
 }
 
 fn log_pending_restart(before: &PendingRestart, now: &PendingRestart, view: &ServerView) {

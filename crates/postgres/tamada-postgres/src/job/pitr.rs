@@ -23,6 +23,7 @@ use crate::{PgError, Postgres, wal};
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The archiver tries a segment three times before it rests.
 const ARCHIVE_ATTEMPTS: u64 = 3;
+const HOLD_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Replay stops at the first commit after a target time, so one is written: an idle primary may have none.
@@ -57,6 +58,7 @@ impl Postgres {
                 Ok(end)
             }
             PitrJob::Finish => {
+                handle.cancel.unless_cancelled(self.await_published_hold()).await?;
                 self.fit_restored_roles().await?;
                 // The replicas are restored through the archive, and need the start of the new timeline.
                 if let JobEnd::Failed(why) = handle.cancel.unless_cancelled(self.archive_current_wal()).await? {
@@ -75,6 +77,18 @@ impl Postgres {
                 Ok(end)
             }
         }
+    }
+
+    /// The other members start as soon as the recovery is complete, and learn of the hold only from the DCS.
+    async fn await_published_hold(&self) -> Result<(), PgError> {
+        let deadline = Deadline::after(HOLD_TIMEOUT);
+        while self.0.configurator.restored_hold().await?.is_some_and(|hold| !hold.is_empty()) {
+            if deadline.has_passed() {
+                return Err(PgError::Misconfigured("the hold of subscriptions and jobs is not in the DCS yet".into()));
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
     }
 
     pub(super) async fn control_file(&self) -> Result<Option<Vec<u8>>, PgError> {

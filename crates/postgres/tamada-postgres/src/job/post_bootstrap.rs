@@ -39,6 +39,7 @@ impl Postgres {
         let is_restored = self.0.lifecycle.custom_start().is_some();
         if is_restored {
             self.record_bootstrap_recovery(&mut client).await;
+            self.0.configurator.lift_needless_hold(&mut client).await?;
         }
         if is_restored || config.superuser.username.is_some() && config.superuser.password.is_some() {
             roles::create_superuser(&mut client, &config).await?;

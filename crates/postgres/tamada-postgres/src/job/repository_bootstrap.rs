@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
 use tamada_backup::{CatalogDepth, TAKEOVER_SKIP};
+use tamada_model::hold::{Hold, SUBSCRIPTIONS};
 use tamada_model::{DYNAMIC_FILE, Document, Lsn, PostgresConfig, RestorePlan, StoppedRecovery, Timeline};
 use tamada_process::pasteable;
 
@@ -133,6 +134,10 @@ impl Postgres {
         let RepositoryBootstrap { planned, missing_history, .. } = bootstrap;
         let PlannedRestore { source, plan, must_pass, highest_timeline, configure, .. } = planned;
         configure(self.files(|config| Ok(backed_up_settings(config))).await?).await.map_err(PgError::Misconfigured)?;
+        // A copy starts no background worker at all.
+        if !self.config().is_isolated {
+            self.0.configurator.set_restored_hold(Hold([&SUBSCRIPTIONS].into())).await?;
+        }
         let mut last = highest_timeline.number().saturating_add(TAKEOVER_SKIP - 1);
         let mut is_in_use = self.pgbackrest().has_place_of(&source);
         // A copy's own stanza may exist too: an earlier copy has left it, or still uses it.

@@ -57,14 +57,20 @@ impl Postgres {
         if !is_done {
             self.restore_and_pause(plan, handle).await?;
         }
-        if let Some(exact) = self.plan_without_overshoot(plan, self.pgbackrest(), handle).await? {
-            self.restore_and_pause(&exact, handle).await?;
+        let exact = self.plan_without_overshoot(plan, self.pgbackrest(), handle).await?;
+        if let Some(exact) = &exact {
+            self.restore_and_pause(exact, handle).await?;
             if let Some(damage) = self.find_damage().await? {
                 tracing::warn!(
                     "the replay has still {damage}: that command began before the target; to undo it, choose an \
                      earlier time"
                 );
             }
+        }
+        if self.0.configurator.hold_at_target().await? {
+            tracing::info!("restarting at the target, so that the promotion starts no subscription or job");
+            self.stop(&immediately(Some(self.config().retry_timeout)), RunCallback::Yes, handle).await?;
+            self.start_paused(&self.pgbackrest().tool()?, exact.as_ref().unwrap_or(plan), handle).await?;
         }
         let RecoveryPoint { lsn, last_commit } = self.recovery_point().await?;
         tracing::info!("recovery is paused at {lsn}, which is the target {}", plan.target);

@@ -151,6 +151,7 @@ impl Postgres {
             // A standby does not use synchronous replication.
             self.0.conf.with(|conf| conf.sync_names = Some(SyncNames::off()));
         }
+        self.0.configurator.reread_restored_hold();
         let mut parameters = self.0.configurator.wanted_parameters(config, role).await?;
         let wanted = parameters.clone();
         if !role.is_primary() {

@@ -20,7 +20,7 @@ const DATA: &str = "PG_VERSION backup_label tablespace_map base global pg_commit
 /// Other files that PostgreSQL, its tools or the agent write into the data directory.
 const STATE: &str = "backup_label.old backup_manifest tablespace_map.old current_logfiles postgresql.auto.conf \
     postmaster.opts postmaster.pid promote recovery.conf recovery.done recovery.signal standby.signal \
-    copy.underway tamada.origins tamada.post_bootstrap tamada.recovered";
+    copy.underway tamada.hold tamada.origins tamada.post_bootstrap tamada.recovered";
 
 /// Parameters that name a file, with the default if it lies in the data directory.
 const FILE_PARAMETERS: [(&str, Option<&str>); 8] = [

@@ -117,6 +117,7 @@ pub fn config(name: &str) -> (PostgresConfig, PathBuf) {
         source_delay: None,
         is_standby_cluster: false,
         is_isolated: false,
+        hold: Default::default(),
         create_replica_methods: vec!["basebackup".into()],
         methods: Default::default(),
         basebackup: json!([{"checkpoint": "fast"}, "no-sync"]),

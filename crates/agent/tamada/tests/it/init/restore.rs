@@ -151,6 +151,10 @@ fn a_drill_leaves_the_backups_alone_even_with_the_wrong_command() {
         hosts.succeeds(1, &format!("touch {gate}.open; cd {repo}; rm -r */empty */sealed */denied"));
         hosts.wait_for_replicas(1, 0);
         sql(&hosts, 1, "delete from t; select pg_switch_wal()");
+        shows(&hosts, 1, "tamadactl doctor", "tamadactl start-jobs main");
+        shows(&hosts, 1, "tamadactl doctor", "the subscription s in the database postgres may have skipped rows");
+        assert_eq!(sql(&hosts, 1, "show max_logical_replication_workers"), "0");
+        assert!(!hosts.cluster.log(1).contains("logical replication apply worker"));
         let doctor = shows(&hosts, 1, "tamadactl doctor", "stanza-conflict");
         assert!(["db1 at 10.0.0.1", "--copy", "--take-over"].iter().all(|text| doctor.contains(text)), "{doctor}");
         shows(&hosts, 1, "tamadactl events", "stanza-conflict");

@@ -91,6 +91,12 @@ pub async fn to_the_end(ctx: &mut Context, args: &Args, named: &NamedCluster, id
     let named = Follower::new(PHASE_TIMEOUT).with_outage_hint(goes_on).until(ctx, named, check).await?;
     ctx.if_interrupted = None;
     until_members_run(ctx, &named).await?;
+    let hold = tamada_config::dynamic::subscriptions::hold(&named.config_in_force());
+    if !hold.is_empty() {
+        let (work, prog, scope) = (hold.work(), &ctx.prog, &named.scope);
+        ctx.console.print(format_args!("On hold: {work}. Check them with {prog} doctor {scope}, and then run:"));
+        ctx.console.print(format_args!("  {prog} start-jobs {scope}"));
+    }
     // The operator may have installed a package since the warning.
     if let Some((name, leader)) = named.cluster.leader_name().zip(named.cluster.leader_member())
         && let lacks = unusable_databases(ctx, name, leader).await

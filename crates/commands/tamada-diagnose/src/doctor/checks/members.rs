@@ -65,6 +65,7 @@ pub fn states(input: &Input<'_>, findings: &mut Findings) -> String {
         input.cluster.members.iter().for_each(|member| own_warning(input, member, findings));
     }
     super::services::services(input, findings);
+    super::subscriptions::subscriptions(input, findings);
     let leader = keys.leader_name().map(ToString::to_string).unwrap_or_default();
     format!("{leader} is the leader, and every member is running ({} in all)", keys.members.len())
 }
