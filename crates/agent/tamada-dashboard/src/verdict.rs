@@ -184,7 +184,8 @@ fn with_leader(leader: &MemberView, overview: &Overview<'_>) -> Verdict {
     let is = |member: &MemberView, severity: Severity| member.why.severity == severity.text();
     let results = results(overview);
     let finding = |status: Severity| {
-        let worst = results.clone().find(|result| result.status == status)?;
+        // The card of the backups shows that there are none. Here it could not be ignored, and would hide the rest.
+        let worst = results.clone().find(|it| it.status == status && it.code != Some(Code::BackupsNotConfigured))?;
         let level = if status == Severity::Unknown { Severity::Info } else { status };
         let verdict = state(level, &format!("doctor reports {}", worst.code?));
         let command = Some(overview.commands.line("doctor", &[]));

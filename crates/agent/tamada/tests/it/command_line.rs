@@ -104,6 +104,7 @@ fn query_and_restart_report_what_happened() {
     cluster.wait_for_cluster(0);
     cluster.start(1);
     cluster.wait_for_cluster(1);
+    wait("doctor misses the backups", || cluster.ctl(0, &["doctor"]).0.find("warning   backups-not-configured"));
     let query = |options: &[&str]| cluster.ctl(0, &[&["query", "-U", "postgres"], options].concat());
     let check = |options: &[&str], expected: &str| assert_eq!(query(options), (expected.to_owned(), Some(0)));
 

@@ -51,8 +51,10 @@ fn standbys_link_in_their_own_layout_and_every_command_explains_the_reserve() {
         assert_has(&ctl("list"), &[&format!("the reserve {reserve} stays stopped")]);
         assert_has(&ctl("why"), &["upgrade-reserve", "--finalize"]);
         wait("doctor warns only of the reserve", || {
-            let ignored = "--ignore disk-space-low --ignore disk-inodes-low --ignore upgrade-reserve";
-            hosts.run(standby, &format!("tamadactl doctor {ignored}")).map_err(|output| eprintln!("{output}")).ok()
+            hosts
+                .run(standby, &crate::doctor::doctor_command("--ignore upgrade-reserve"))
+                .map_err(|output| eprintln!("{output}"))
+                .ok()
         });
         assert_has(&ctl("doctor"), &["upgrade-reserve", "--finalize"]);
         assert_has(

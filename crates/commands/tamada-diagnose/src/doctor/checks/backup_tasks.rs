@@ -1,5 +1,9 @@
 //! The check of the backups and verifications that the agents run, and of restored copies.
 
+use tamada_config::restored::is_isolated;
+use tamada_config::value_at;
+use tamada_model::ManagedRepository;
+use tamada_model::document::scalar_text;
 use tamada_wire::backup_tasks::{BackupTasks, Task};
 use tamada_wire::beside::CopyState;
 
@@ -56,6 +60,33 @@ pub fn backups(input: &Input<'_>, findings: &mut Findings) -> String {
     copies(input, findings);
     super::stanza::isolation(input, findings);
     passed
+}
+
+/// The finding for a cluster in which no member has a `backup` section.
+pub fn not_configured(input: &Input<'_>, findings: &mut Findings) {
+    let code = Code::BackupsNotConfigured;
+    if lacks_backups(input) == Some(true) {
+        let hint = format!(
+            "tamadactl backups setup {} --repo DIRECTORY; if you take snapshots or dumps instead, add --ignore {code}",
+            input.scope
+        );
+        let message = "there are no backups, and a replica repeats every mistake, such as a dropped table";
+        findings.warn(code, message).hint(hint);
+    } else {
+        let message = "the age of the last backup is unknown; to set backups up, run tamadactl backups setup";
+        findings.add(Severity::Note, code, message);
+    }
+}
+
+/// A leader that archives WAL is a sign of another tool. A standby cluster or an isolated copy has its source's data.
+fn lacks_backups(input: &Input<'_>) -> Option<bool> {
+    let server = super::server(input.leader()?.diagnostics.as_ref().ok()?).ok()?;
+    let config = &input.cluster.keys.config.as_ref()?.value;
+    let parameter = |name: &str| value_at(config, &format!("postgresql.parameters.{name}")).map(scalar_text);
+    let discards_wal = parameter("archive_library").is_none_or(|library| library.is_empty())
+        && parameter("archive_command").is_some_and(|it| ManagedRepository::is_placeholder("archive_command", &it));
+    let has_source = input.cluster.settings.standby_cluster.is_some() || is_isolated(config);
+    Some((!server.archives || discards_wal) && !has_source)
 }
 
 /// A copy takes as much space as the database, and is easily forgotten. A ready one can fail when no command watches.

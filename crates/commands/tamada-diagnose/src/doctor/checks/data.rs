@@ -180,8 +180,7 @@ pub fn backups(input: &Input<'_>, running: Option<String>, findings: &mut Findin
     if members.is_empty() {
         findings.not_checked("the cluster has no members");
     } else if members.iter().all(|member| matches!(member.repository, Ok(Repository::NotConfigured))) {
-        let message = "the age of the last backup is unknown; to set backups up, run tamadactl backups setup";
-        findings.add(Severity::Note, Code::BackupsNotConfigured, message);
+        super::backup_tasks::not_configured(input, findings);
     }
     let newest = ages.iter().flatten().min();
     let message = match (newest.map(|age| format!("the last backup ended {} ago", rough_duration(*age))), &running) {

@@ -31,6 +31,21 @@ fn a_parameter_is_a_warning_if_it_defeats_another_setting() {
 }
 
 #[test]
+fn a_cluster_without_a_sign_of_backups_gets_a_warning() {
+    let warns = |archives, config: serde_json::Value| {
+        let found = findings(|case| {
+            case.cluster().members.iter_mut().for_each(|member| member.repository = Ok(Repository::NotConfigured));
+            case.cluster().keys.config = versioned(config.as_object().unwrap().clone().into());
+            case.server(0).archives = archives;
+        });
+        found.contains(&"warning backups-not-configured".to_owned())
+    };
+    let command = |command| json!({"postgresql": {"parameters": {"archive_command": command}}});
+    assert!(warns(false, json!({})) && warns(true, command("/bin/true")));
+    assert!(!warns(true, command("wal-g wal-push %p")) && !warns(false, json!({"isolated": true})));
+}
+
+#[test]
 fn systemd_must_leave_postgresql_alone() {
     let with = |facts| findings(|case| case.diagnosed(1).facts.preconditions = serde_json::from_value(facts).ok());
     assert_eq!(with(json!({"kill_mode": "process"})), NONE);
