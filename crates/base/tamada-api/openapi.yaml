@@ -1428,6 +1428,11 @@ components:
         candidate: {type: string, description: Required while the cluster is paused}
         site: {type: string, description: Any member in this site; ignored with candidate}
         scheduled_at: {$ref: "#/components/schemas/Time"}
+        cancel_for:
+          type: string
+          description: >-
+            The harms for which the leader drops the request, separated by commas: lost-unlogged-rows, lost-slots,
+            broken-database
     Failover:
       type: object
       required: [candidate]

@@ -18,6 +18,7 @@ const INTERVAL: Duration = Duration::from_secs(10 * 60);
 const INTERVAL_PER_DATABASE: Duration = Duration::from_secs(10);
 /// While a database in use does not work. The cure may be a statement, which begins no survey.
 const UNTIL_CURED: Duration = Duration::from_secs(10);
+const BEFORE_SCHEDULED: Duration = Duration::from_secs(5);
 const RETRY: Duration = Duration::from_secs(60);
 /// With many databases, a monitoring system that runs `doctor` must not keep a survey running.
 const PAUSE_PER_DATABASE: Duration = Duration::from_millis(250);
@@ -77,7 +78,7 @@ struct Circumstances {
     started: Option<Wall>,
     is_primary: bool,
     libraries: ClusterLibraries,
-    before_switchback: Option<Duration>,
+    before_handover: Option<Duration>,
     damaged_database: Option<u32>,
     libraries_changed: Option<String>,
 }
@@ -95,7 +96,7 @@ impl Service for Surveyor {
             started: Some(server.postmaster_start_time),
             is_primary: server.is_primary(),
             libraries: cluster_libraries(input).unwrap_or_else(|| self.seen.libraries.clone()),
-            before_switchback: before_switchback(input),
+            before_handover: before_handover(input),
             damaged_database: input.report.postgres.as_ref().and_then(|facts| facts.databases.damaged),
             libraries_changed: self.postgres.stalls().libraries_changed(),
         };
@@ -129,7 +130,7 @@ impl Service for Surveyor {
             round.pause = times(self.survey.databases().saturating_sub(Survey::FEW_DATABASES), PAUSE_PER_DATABASE);
             let interval = INTERVAL.max(times(self.survey.databases(), INTERVAL_PER_DATABASE));
             let interval = if self.seen.is_primary && !summary.fatal.is_empty() { UNTIL_CURED } else { interval };
-            let interval = interval.min(before_switchback(input).unwrap_or(interval));
+            let interval = interval.min(before_handover(input).unwrap_or(interval));
             round.next = Next::Within(if has_failed { interval.min(RETRY * self.failures) } else { interval });
         }
         // A former result outlasts one failure, which a brief lock or a peak of load can cause.
@@ -184,9 +185,15 @@ fn cluster_libraries(Input { report, layers, .. }: &Input) -> Option<ClusterLibr
     })
 }
 
-/// The time between the surveys of a leader that is going to switch back. No command asks it for a new result first.
-fn before_switchback(Input { report, layers, .. }: &Input) -> Option<Duration> {
+/// The time between the surveys before a scheduled switchover, and of a leader that is going to switch back. No command
+/// asks for a new result first.
+fn before_handover(Input { report, layers, .. }: &Input) -> Option<Duration> {
     let (settings, cluster) = (&layers.checked.settings, report.cluster.as_ref()?);
+    let request = cluster.failover.as_ref().map(|key| &key.value).filter(|request| !request.cancel_for.is_empty());
+    let due = request.and_then(|request| request.scheduled_at.as_ref()?.at);
+    if due.is_some_and(|due| due.seconds_from(clock::now().wall) < RETRY.as_secs_f64()) {
+        return Some(BEFORE_SCHEDULED);
+    }
     let target = settings.switchback_target().filter(|target| **target != report.name)?;
     let is_expected = cluster.leader_name() == Some(&report.name) && cluster.status.switchback.as_ref() != Some(target);
     is_expected.then(|| (settings.switchback_after / 4).clamp(Duration::from_secs(1), RETRY))

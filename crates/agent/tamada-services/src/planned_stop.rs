@@ -109,7 +109,7 @@ mod tests {
         let replica = Arc::new(Member { state: Some("running".into()), ..Member::default() });
         let pair = Cluster { members: [(b.clone(), replica)].into(), ..alone.clone() };
         let request = |leader| Cluster {
-            failover: versioned(FailoverRequest { leader, candidate: Some(b.clone()), site: None, scheduled_at: None }),
+            failover: versioned(FailoverRequest { leader, candidate: Some(b.clone()), ..Default::default() }),
             ..pair.clone()
         };
         let (switchover, failover) = (request(Some(a.clone())), request(None));

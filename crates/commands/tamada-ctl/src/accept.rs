@@ -16,10 +16,7 @@ pub fn hint(ctx: &Context, harms: impl IntoIterator<Item = HarmName>) -> Option<
     if ctx.is_patronictl() {
         return None;
     }
-    let mut names = Vec::from_iter(harms.into_iter().map(HarmName::text));
-    names.sort_unstable();
-    names.dedup();
-    let option = format!("--{ACCEPT} {}", names.join(","));
+    let option = format!("--{ACCEPT} {}", HarmName::list(harms)?);
     // A script's log gets the hint, so a setting or a URL that may hold a secret is not repeated.
     if ctx.words.iter().any(|word| SECRET_MARKS.iter().any(|mark| word.to_lowercase().contains(mark))) {
         return Some(format!("to accept that, add: {option}"));

@@ -242,6 +242,8 @@ pub struct FailoverRequest {
     /// Limits a switchover without a candidate to the members in this site.
     pub site: Option<Site>,
     pub scheduled_at: Option<Schedule>,
+    /// The leader drops a scheduled switchover that would do one of these harms when it is due.
+    pub cancel_for: Vec<crate::HarmName>,
 }
 
 impl FailoverRequest {

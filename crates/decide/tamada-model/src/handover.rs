@@ -2,6 +2,7 @@
 //!
 //! A check that cannot be made finds nothing.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::{Cluster, Equivalence, Lsn, MemberName, PeerStatus, WalBytes};
@@ -45,7 +46,7 @@ impl Harm {
 }
 
 /// A harm for which a command is refused, unless the operator accepts it by this name.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum HarmName {
     BrokenDatabase,
     LostSlots,
@@ -59,6 +60,8 @@ impl HarmName {
     const ALL: [Self; 5] =
         [Self::BrokenDatabase, Self::LostSlots, Self::LostUnloggedRows, Self::TwoPrimaries, Self::UnsafeSettings];
 
+    pub const OF_SWITCHOVER: [Self; 3] = [Self::BrokenDatabase, Self::LostSlots, Self::LostUnloggedRows];
+
     pub const fn text(self) -> &'static str {
         match self {
             Self::BrokenDatabase => "broken-database",
@@ -71,6 +74,17 @@ impl HarmName {
 
     pub fn parse(text: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|name| name.text() == text)
+    }
+
+    /// In order, and without the names of later releases.
+    pub fn parse_list(text: &str) -> Vec<Self> {
+        Self::ALL.into_iter().filter(|name| text.split(',').any(|word| word == name.text())).collect()
+    }
+
+    /// Separated by commas. `None` for no harm.
+    pub fn list(names: impl IntoIterator<Item = Self>) -> Option<String> {
+        let names = Vec::from_iter(BTreeSet::from_iter(names).into_iter().map(Self::text));
+        (!names.is_empty()).then(|| names.join(","))
     }
 }
 

@@ -151,7 +151,7 @@ fn every_name_is_read_back_from_the_dcs_keys() {
         let name = MemberName::new(&text);
         let (leader, candidate) = (Some(name.clone()), Some(name.clone()));
         let sync = SyncState { leader: leader.clone(), standbys: vec![name.clone()], ..SyncState::default() };
-        let request = FailoverRequest { leader: leader.clone(), candidate, site: None, scheduled_at: None };
+        let request = FailoverRequest { leader: leader.clone(), candidate, ..Default::default() };
         let at = Some("2026-01-01T00:00:00+00:00".to_owned());
         let history =
             [HistoryEntry { timeline: 1, lsn: Lsn::new(1), reason: String::new(), loss: None, at, new_leader: leader }];

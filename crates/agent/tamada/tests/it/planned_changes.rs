@@ -101,6 +101,25 @@ fn a_rolling_restart_keeps_a_needed_library_and_unlogged_rows() {
 
 #[test]
 #[ignore = "make test-all"]
+fn a_scheduled_switchover_is_dropped_for_a_harm_that_arises_later() {
+    let cluster = two_members("");
+    let schedule = |options: &str| {
+        let at = cluster.sql(0, "select to_json(date_trunc('second', now() + '25 s'))").unwrap();
+        ctl(&cluster, &format!("switchover --force --scheduled {}{options}", at.trim_matches('"')), 0)
+    };
+    schedule("");
+    cluster.sql(0, "create unlogged table t (n int); insert into t values (1)").unwrap();
+    wait("it is dropped", || cluster.log(0).find("unlogged table public.t, switchover is not possible"));
+    assert_serves(&cluster, 0, 2);
+
+    wait("the key is gone", || (!ctl_output(&cluster, "list").contains("scheduled")).then_some(()));
+    schedule(" --accept lost-unlogged-rows");
+    wait("b is writable", || cluster.sql(1, "create table written ()").ok());
+    assert_serves(&cluster, 1, 1);
+}
+
+#[test]
+#[ignore = "make test-all"]
 fn a_candidate_without_a_needed_library_stops_a_rolling_restart_also_in_place() {
     let cluster = two_members("");
     cluster.sql(0, "alter system set shared_preload_libraries = tsm_system_rows").unwrap();
@@ -142,6 +161,8 @@ fn unlogged_tables_and_a_slot_in_use_hold_a_switchback_and_a_switchover_names_th
     let held = format!("the switchback to b waits: it would lack {}", losses[0]);
     let unwrapped = |text: String| Vec::from_iter(text.split_whitespace()).join(" ");
     wait("the switchback is held", || unwrapped(ctl_output(&cluster, "why")).contains(&held).then_some(()));
+    let command = "tamadactl switchover test --candidate b --accept lost-slots,lost-unlogged-rows";
+    wait("why has the command", || unwrapped(ctl_output(&cluster, "why")).find(command));
     assert_contains(&ctl(&cluster, "switchover --force", 1), &losses);
     assert_contains(&ctl(&cluster, "switchover --force --accept lost-unlogged-rows", 1), &losses[1..]);
     let accept = "--accept lost-slots,lost-unlogged-rows";

@@ -13,8 +13,8 @@ use serde_json::Value;
 use tamada_model::citus;
 use tamada_model::document::{boolean, scalar_text, truthy};
 use tamada_model::{
-    Action, CandidateLimits, CandidateRule, Cluster, Document, FailoverKind, FailoverRequest, Member, MemberName, Mono,
-    Obstacle, PeerResponse, Reply, ReplyBody, Report, Request, Site, Wait, WalBytes, Wall,
+    Action, CandidateLimits, CandidateRule, Cluster, Document, FailoverKind, FailoverRequest, HarmName, Member,
+    MemberName, Mono, Obstacle, PeerResponse, Reply, ReplyBody, Report, Request, Site, Wait, WalBytes, Wall,
 };
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -185,6 +185,7 @@ struct RequestBody {
     candidate: Option<MemberName>,
     site: Option<Site>,
     scheduled_at: Option<Value>,
+    cancel_for: Vec<HarmName>,
 }
 
 impl RequestBody {
@@ -196,6 +197,7 @@ impl RequestBody {
             candidate: name("candidate").or_else(|| name("member")),
             site: given("site").map(scalar_text).and_then(Site::new),
             scheduled_at: given("scheduled_at").cloned(),
+            cancel_for: given("cancel_for").map(|names| HarmName::parse_list(&scalar_text(names))).unwrap_or_default(),
         }
     }
 
@@ -236,7 +238,13 @@ impl RequestBody {
         }
         // As in Patroni, a candidate overrides the site.
         let site = self.site.filter(|_| self.candidate.is_none());
-        let request = FailoverRequest { leader: self.leader, candidate: self.candidate, site, scheduled_at: at };
+        let request = FailoverRequest {
+            leader: self.leader,
+            candidate: self.candidate,
+            site,
+            scheduled_at: at,
+            cancel_for: self.cancel_for,
+        };
         if requested == FailoverKind::ManualFailover && request.kind() == FailoverKind::Switchover {
             warn!("received failover request with leader specified - performing switchover instead");
         }
@@ -528,8 +536,7 @@ mod tests {
 
     fn feasible(kind: FailoverKind, leader: &str, candidate: &str, report: &Report, cluster: &Cluster) -> String {
         let name = |name: &str| (!name.is_empty()).then(|| MemberName::new(name));
-        let request =
-            FailoverRequest { leader: name(leader), candidate: name(candidate), site: None, scheduled_at: None };
+        let request = FailoverRequest { leader: name(leader), candidate: name(candidate), ..Default::default() };
         match candidates(kind, &request, report, cluster) {
             Ok(members) => members.iter().map(|(name, _)| format!("{name} ")).collect(),
             Err(text) => text,
@@ -625,8 +632,7 @@ mod tests {
     fn a_candidate_outside_sync_is_refused_for_its_failure_or_else_with_a_hint() {
         let mut cluster = fixture::three_members();
         let report = Report { is_synchronous_mode: true, ..fixture::leader() };
-        let request =
-            FailoverRequest { leader: Some("a".into()), candidate: Some("c".into()), site: None, scheduled_at: None };
+        let request = FailoverRequest { leader: Some("a".into()), candidate: Some("c".into()), ..Default::default() };
         let after = |response| reasons(&request, &report, &cluster, &BTreeMap::from([("c".into(), response)]));
         let status =
             |stalled| PeerResponse::Answered(Box::new(tamada_model::PeerStatus { stalled, ..Default::default() }));
@@ -646,7 +652,7 @@ mod tests {
         let mut cluster = fixture::three_members();
         let sync = &mut cluster.sync.as_mut().unwrap().value;
         (sync.quorum, sync.standbys) = (1, vec!["b".into(), "c".into()]);
-        let request = FailoverRequest { leader: Some("a".into()), candidate: None, site: None, scheduled_at: None };
+        let request = FailoverRequest { leader: Some("a".into()), candidate: None, ..Default::default() };
         let rule = CandidateRule::among(&cluster, cluster.sync.as_ref().map(|sync| &sync.value));
         let rule = CandidateRule { leader: request.leader.as_ref(), ..rule };
         let status = tamada_model::PeerStatus { in_recovery: true, ..Default::default() };

@@ -13,8 +13,9 @@ use serde_json::{Value, json};
 use tamada_api::client::{CallError, Response};
 use tamada_api::routes;
 use tamada_diagnose::vip::PrimaryAddresses;
-use tamada_model::{CandidateRule, Cluster, FailoverRequest, MemberName, Obstacle, Site};
+use tamada_model::{CandidateRule, Cluster, FailoverRequest, HarmName, MemberName, Obstacle, Site};
 
+use crate::accept;
 use crate::cli::{Args, CANDIDATE, CLUSTER, FORCE, LEADER};
 use crate::clock::{self, When};
 use crate::commands::operation::{PROGRESS_INTERVAL, Steps};
@@ -59,6 +60,8 @@ struct Plan {
     /// Set only without a candidate.
     site: Option<Site>,
     when: When,
+    /// Set only with a schedule, by whose time the command's own check is outdated.
+    cancel_for: Vec<HarmName>,
 }
 
 impl Plan {
@@ -73,6 +76,7 @@ impl Plan {
             candidate: self.candidate.clone(),
             site: self.site.clone(),
             scheduled_at,
+            cancel_for: self.cancel_for.clone(),
         }
     }
 }
@@ -136,7 +140,9 @@ async fn make_plan(ctx: &mut Context, args: &Args, named: &NamedCluster, action:
         Action::Switchover => choose_time(ctx, args, named).await?,
         Action::Failover => When::Now,
     };
-    Ok(Plan { action, leader, candidate, site, when })
+    let (accepted, is_checked_later) = (accept::accepted(args), when != When::Now && !ctx.is_patronictl());
+    let cancel_for = HarmName::OF_SWITCHOVER.into_iter().filter(|harm| is_checked_later && !accepted.contains(harm));
+    Ok(Plan { action, leader, candidate, site, when, cancel_for: cancel_for.collect() })
 }
 
 async fn choose_leader(ctx: &mut Context, args: &Args, named: &NamedCluster) -> Result<MemberName, Failure> {
@@ -443,6 +449,9 @@ fn body(plan: &Plan) -> Value {
     }
     if let Some(at) = plan.when.iso() {
         body["scheduled_at"] = at.into();
+    }
+    if let Some(harms) = HarmName::list(plan.cancel_for.iter().copied()) {
+        body["cancel_for"] = harms.into();
     }
     body
 }

@@ -79,6 +79,10 @@ pub fn on_leader(view: &View<'_>, cluster: &Cluster) -> Handling {
     match find_successors(view, cluster, wanted) {
         Successors::Ask(fact) => Handling::Ask(fact),
         Successors::Yes(found) => {
+            if let Some(note) = unaccepted_harm(view, cluster, &request.value, &found.successors) {
+                notes.push(note);
+                return drop_request(request, notes);
+            }
             let streaming = await_streaming(view, cluster, request, wanted, &found.successors)
                 .or_else(|| await_reconnection(view, cluster, &request.value));
             if let Some(handling) = streaming.or_else(|| await_replay(view, request, &found.successors)) {
@@ -101,6 +105,22 @@ pub fn on_leader(view: &View<'_>, cluster: &Cluster) -> Handling {
             drop_request(request, notes)
         }
     }
+}
+
+/// Nothing holds up the escape from a leader that does not serve.
+fn unaccepted_harm(
+    view: &View<'_>,
+    cluster: &Cluster,
+    request: &FailoverRequest,
+    successors: &[MemberName],
+) -> Option<Note> {
+    let mut harms = successors.iter().flat_map(|name| cluster.harms(name).into_iter().map(move |harm| (name, harm)));
+    let (name, harm) = harms.find(|(_, harm)| harm.name.is_some_and(|name| request.cancel_for.contains(&name)))?;
+    serves(view).then(|| Note::warning(format!("switchover: {name} {}, switchover is not possible", harm.text)))
+}
+
+fn serves(view: &View<'_>) -> bool {
+    view.live().is_some_and(Live::is_primary) && super::stall::of(view.postgres(), view.settings).is_none()
 }
 
 /// A switchover begins only while enough successors stream. A primary that is shutting down accepts no connection, so a
@@ -142,9 +162,7 @@ pub fn accepts_any_lag(view: &View<'_>, cluster: &Cluster) -> bool {
 /// leader race does not compare replay, so each successor with the highest priority is awaited. A slow one does not
 /// rule the switchover out if another is quick, because its replay may be delayed on purpose.
 fn await_replay(view: &View<'_>, request: &Versioned<FailoverRequest>, successors: &[MemberName]) -> Option<Handling> {
-    let serves =
-        view.live().is_some_and(Live::is_primary) && super::stall::of(view.postgres(), view.settings).is_none();
-    if !serves || request.value.kind() != FailoverKind::Switchover {
+    if !serves(view) || request.value.kind() != FailoverKind::Switchover {
         return None;
     }
     let responses = view.observed.gathered.peers.as_ref()?;

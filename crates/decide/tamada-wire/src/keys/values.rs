@@ -124,6 +124,7 @@ pub fn parse_failover(value: &[u8]) -> Option<FailoverRequest> {
             candidate: name(&object, "member"),
             site: text(&object, "site").filter(|_| text(&object, "member").is_none()).and_then(Site::new),
             scheduled_at: text(&object, "scheduled_at").map(time::schedule),
+            cancel_for: text(&object, "cancel_for").map(tamada_model::HarmName::parse_list).unwrap_or_default(),
         },
         Ok(_) => FailoverRequest::default(),
         Err(_) => legacy_failover(value)?,
@@ -135,7 +136,7 @@ fn legacy_failover(value: &[u8]) -> Option<FailoverRequest> {
     let (leader, candidate) = std::str::from_utf8(value).ok()?.split_once(':')?;
     let is_name = |name: &&str| !name.is_empty() && !name.contains(['{', '}', '"', ':']);
     let name = |text: &str| Some(text.trim()).filter(is_name).map(MemberName::from);
-    Some(FailoverRequest { leader: name(leader), candidate: name(candidate), site: None, scheduled_at: None })
+    Some(FailoverRequest { leader: name(leader), candidate: name(candidate), ..FailoverRequest::default() })
 }
 
 /// An empty request becomes `{}`, which means no request.
@@ -145,6 +146,7 @@ pub fn failover_json(request: &FailoverRequest) -> String {
         object.put_some("member", request.candidate.as_ref());
         object.put_some("site", request.site.as_ref());
         object.put_some("scheduled_at", request.scheduled_at.as_ref().map(|schedule| &schedule.text));
+        object.put_some("cancel_for", tamada_model::HarmName::list(request.cancel_for.iter().copied()).as_ref());
     })
 }
 

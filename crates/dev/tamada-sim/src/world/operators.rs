@@ -25,6 +25,7 @@ impl World {
                         candidate,
                         site: None,
                         scheduled_at: None,
+                        cancel_for: Vec::new(),
                     });
                 }
             }
@@ -40,6 +41,7 @@ impl World {
                 candidate: Some(self.pg.member_name(to).into()),
                 site: None,
                 scheduled_at: None,
+                cancel_for: Vec::new(),
             }),
             Operation::Restart(host) => {
                 self.request(host, number, Request::Restart(RestartConditions::default()));

@@ -34,7 +34,7 @@ const WRITE_IDS: &str = "tamada-writes";
 
 const STATUS_FIELDS: [&str; 3] = ["optime", "slots", "retain_slots"];
 const SYNC_FIELDS: [&str; 3] = ["leader", "quorum", "sync_standby"];
-const FAILOVER_FIELDS: [&str; 4] = ["leader", "member", "site", "scheduled_at"];
+const FAILOVER_FIELDS: [&str; 5] = ["leader", "member", "site", "scheduled_at", "cancel_for"];
 
 /// Annotations to set, and with `null` those to remove.
 pub type Patch = Document;
@@ -187,7 +187,7 @@ mod tests {
         assert_eq!(Value::from(write(STATUS, Some(STATUS_VALUE))), status);
         let sync = json!({"leader": "a", "quorum": "1", "sync_standby": "b,c", "tamada-sync": null});
         assert_eq!(Value::from(write(SYNC, Some(r#"{"leader":"a","quorum":1,"sync_standby":"b,c"}"#))), sync);
-        let failover = json!({"leader": null, "member": "b", "site": null, "scheduled_at": null});
+        let failover = json!({"leader": null, "member": "b", "site": null, "scheduled_at": null, "cancel_for": null});
         assert_eq!(Value::from(write(FAILOVER, Some(r#"{"member":"b"}"#))), failover);
     }
 

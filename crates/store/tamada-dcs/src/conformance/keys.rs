@@ -65,6 +65,7 @@ pub async fn failover_is_compared_and_swapped_and_cleared(fixture: Fixture) -> C
         candidate: Some(MemberName::from(candidate)),
         site: None,
         scheduled_at: None,
+        cancel_for: Vec::new(),
     };
     let first = done(a.set_failover(&request("b"), None, TIMEOUT).await)?;
     let second = done(a.set_failover(&request("c"), Some(&first), TIMEOUT).await)?;

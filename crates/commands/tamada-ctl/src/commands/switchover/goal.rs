@@ -15,7 +15,7 @@ use crate::members::NamedCluster;
 /// Ends the command if its options ask for the present leader.
 pub async fn end_if_reached(ctx: &mut Context, args: &Args, named: &NamedCluster) -> Result<(), Failure> {
     let [leader, candidate] = [LEADER, CANDIDATE].map(|id| args.text(id).map(MemberName::new));
-    let goal = FailoverRequest { leader, candidate, site: args.text(SITE).and_then(Site::new), scheduled_at: None };
+    let goal = FailoverRequest { leader, candidate, site: args.text(SITE).and_then(Site::new), ..Default::default() };
     let cluster = &named.cluster;
     // A misspelt name never leads, and the script would go on to reboot the primary.
     let is_known =

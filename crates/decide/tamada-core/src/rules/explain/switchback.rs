@@ -1,6 +1,6 @@
 //! Explains why a healthy leader has not switched back to the preferred leader.
 
-use tamada_model::{Code, rough_duration};
+use tamada_model::{Code, HarmName, rough_duration, shell_word};
 
 use crate::rules::switchback::{Hold, PROBATION, has_replayed, hold};
 use crate::rules::synchronous::sites::is_listed;
@@ -32,7 +32,13 @@ pub(super) fn pending(code: Code, view: &View<'_>) -> Option<(Code, Text)> {
         Some(Hold::Unsupported(name)) => format!("{name} does not run with switchback_after"),
         Some(Hold::NotStreaming) if cluster.member(target).is_none() => "no running member has that name".to_owned(),
         Some(Hold::NotStreaming) => "it does not stream from this member".to_owned(),
-        Some(Hold::Harm(harm)) => format!("it {harm}"),
+        Some(Hold::Harm(harm)) => {
+            let names = HarmName::list(cluster.harms(target).iter().filter_map(|harm| harm.name));
+            let accept = names.map(|names| format!(" --accept {names}")).unwrap_or_default();
+            let (scope, candidate) = (&view.me.scope, shell_word(target.as_str()));
+            let hint = format!("to accept that, run: tamadactl switchover {scope} --candidate {candidate}{accept}");
+            return Some((code, why(format!("the switchback to {target} waits: it {harm}")).hint(hint)));
+        }
         Some(Hold::Candidate(obstacle)) => format!("it {obstacle}"),
         None if !state.has_been_healthy_for(after, view.now.mono) => match &state.refusal {
             Some(refusal) => format!("it is checked every {}, and was last refused: {refusal}", rough_duration(after)),
