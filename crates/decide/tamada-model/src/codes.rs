@@ -18,6 +18,8 @@ use crate::{EventKind, Severity};
 pub enum Escalation {
     /// It is never more than a note.
     Note,
+    /// It can be a warning, but is no event, because a cluster begins that way.
+    Standing,
     /// At first sight, because it never passes by itself, or cannot wait.
     AtOnce,
     /// Once it has lasted for a moment.
@@ -87,9 +89,14 @@ impl Code {
         match self.escalation() {
             Some(Escalation::Event(kind) | Escalation::Fallback(kind)) => kind,
             Some(Escalation::Unnamed) => EventKind::Finding(Self::RestrictedFinding),
-            Some(Escalation::Note | Escalation::AtOnce | Escalation::Lasting | Escalation::Settled) | None => {
-                EventKind::Finding(self)
-            }
+            Some(
+                Escalation::Note
+                | Escalation::Standing
+                | Escalation::AtOnce
+                | Escalation::Lasting
+                | Escalation::Settled,
+            )
+            | None => EventKind::Finding(self),
         }
     }
 
@@ -270,7 +277,7 @@ codes! {
     ArchivingFails "archiving-fails" doctor(Event(EventKind::ArchivingFails)),
     ArchivingWouldFail "archiving-would-fail" doctor(Lasting),
     ArchivingOff "archiving-off" doctor(Note),
-    BackupsNotConfigured "backups-not-configured" doctor(Note),
+    BackupsNotConfigured "backups-not-configured" doctor(Standing),
     BackupSectionMissing "backup-section-missing" doctor(Lasting),
     BackupRepositoryUnusable "backup-repository-unusable" doctor(Lasting),
     BackupTooOld "backup-too-old" doctor(Settled),

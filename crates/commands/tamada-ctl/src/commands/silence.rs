@@ -67,6 +67,7 @@ fn kind(code: &str, prog: &str) -> Result<Kind, Failure> {
         }
         Some(kind) if kind.canonical() == Kind::DatabasesLost => "a witness sends it, and knows no silences".to_owned(),
         Some(Kind::Finding(code)) if code.escalation() == Some(Escalation::Note) => "a note is never sent".to_owned(),
+        Some(Kind::Finding(code)) if code.escalation() == Some(Escalation::Standing) => "it is never sent".to_owned(),
         Some(kind) if kind.usual_severity() > Severity::Info || kind == Kind::Switchover => return Ok(kind),
         Some(_) => "name the event that begins the condition".to_owned(),
     };

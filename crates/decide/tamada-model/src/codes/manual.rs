@@ -43,6 +43,7 @@ fn expected_entries() -> BTreeMap<String, Vec<String>> {
         let row = rows.entry(code.to_string()).or_default();
         match code.escalation().unwrap() {
             Escalation::Note => row.push("doctor (note)".to_owned()),
+            Escalation::Standing => row.push("doctor (no event)".to_owned()),
             Escalation::Lasting | Escalation::Event(_) => row.push("doctor".to_owned()),
             Escalation::AtOnce => row.extend(["doctor".to_owned(), "event at once".to_owned()]),
             Escalation::Settled => row.extend(["doctor".to_owned(), "event once settled".to_owned()]),

@@ -110,7 +110,7 @@ fn compare<'a>(input: &Input<'a>, checkup: &'a Checkup<'_>) -> BTreeMap<Conditio
     let mut all = BTreeMap::<_, Compared<'_>>::new();
     for outcome in checkup.outcomes.iter().filter(|outcome| outcome.verdict() != Severity::Ok) {
         let is_recorded_here =
-            |code: &Code| !matches!(code.escalation(), Some(Escalation::Event(_) | Escalation::Note));
+            |code: &Code| !matches!(code.escalation(), Some(Escalation::Event(_) | Escalation::Standing));
         let Some(code) = outcome.code.filter(is_recorded_here) else { continue };
         let members = outcome.members.iter().cloned().map(Some);
         for member in members.chain(outcome.members.is_empty().then_some(None)) {

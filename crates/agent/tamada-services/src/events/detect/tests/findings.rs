@@ -64,7 +64,8 @@ fn every_warning_gets_an_event_and_an_end() {
     for code in Code::findings() {
         let is_detected_sooner = Kind::parse(code.text()).map(Escalation::Event) == code.escalation();
         let sent = sent(code, "a b", &("w".repeat(50) + "....")).replace('.', "");
-        assert_eq!(sent, if is_detected_sooner { "" } else { "we" }, "{code}");
+        let is_standing = code.escalation() == Some(Escalation::Standing);
+        assert_eq!(sent, if is_detected_sooner || is_standing { "" } else { "we" }, "{code}");
     }
 }
 
