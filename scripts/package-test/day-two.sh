@@ -39,7 +39,7 @@ run_as_printed() { # HEADING [PAGE]
       *'sudo reboot'*)
         name=${line##* } pid=$(<"$work/${line##* }/pid")
         healthy "$name"
-        on_terminal "$name" "${line/doctor/doctor --ignore disk-space-low --ignore disk-inodes-low}" >"$work/output" || true
+        on_terminal "$name" "${line/doctor/doctor $accepted_findings}" >"$work/output" || true
         await "$name has shut down" test ! -e "/proc/$pid"
         await "$name has booted" has_booted "$name"
         ;;
@@ -59,9 +59,8 @@ run_as_printed() { # HEADING [PAGE]
         quietly "${container[$leader]}" "${line/install/install --reinstall}"
         ;;
       *'# on '*) $run_line "${container[${line##* }]}" "$line" ;;
-      # The disk of the machine that runs the test is not the cluster's fault.
       *doctor)
-        await "doctor finds no problem" on_terminal db1 "$line --ignore disk-space-low --ignore disk-inodes-low"
+        await "doctor finds no problem" on_terminal db1 "$line $accepted_findings"
         cp "$work/last-poll" "$work/output"
         ;;
       *) $run_line db1 "$line" ;;
@@ -201,7 +200,7 @@ follow_the_configuration_page() {
 }
 
 reports_the_invalid_value() {
-  on_terminal db1 "$(commands_under 'See what is not in force' $configuration_page)" >"$work/output" || true
+  on_terminal db1 "$(commands_under 'See what is not in force' $configuration_page) $accepted_findings" >"$work/output" || true
   grep -F 'db1, db2 could not apply work_mem' "$work/output"
 }
 

@@ -45,7 +45,9 @@ settle() { # HOST REPLICAS; sets `leader`
   leader=$(awk '/Leader/ { print $2 }' "$work/last-poll")
 }
 
-healthy() { await "doctor finds no problem" on "$1" 'tamadactl doctor --ignore disk-space-low --ignore disk-inodes-low'; }
+# The disk of the machine that runs the test is not the cluster's fault, and most scenarios need no backups.
+accepted_findings='--ignore disk-space-low --ignore disk-inodes-low --ignore backups-not-configured'
+healthy() { await "doctor finds no problem" on "$1" "tamadactl doctor $accepted_findings"; }
 postmaster() { on "$1" "head -n 1 $data/postmaster.pid"; }
 agent() { on "$1" "systemctl show --property MainPID --value ${2:-tamada}"; }
 other_than() { if [ "$1" = db1 ]; then say db2; else say db1; fi; }
@@ -95,7 +97,7 @@ follow_the_quick_start() {
   await "the leader has the virtual IP" has_vip "$leader"
   quietly_on_terminal db1 "$(quick_start 'tamadactl list')"
   # The disk of the machine that runs the test is not the cluster's fault.
-  quietly_on_terminal db1 "$(quick_start 'tamadactl doctor') --ignore disk-space-low --ignore disk-inodes-low"
+  quietly_on_terminal db1 "$(quick_start 'tamadactl doctor') --ignore disk-space-low --ignore disk-inodes-low; test \$? = 1"
   quietly_on_terminal "$leader" "$(quick_start 'create user')"
   quietly_on_terminal "$(other_than "$leader")" "$(quick_start PGPASSWORD)"
   quietly_on_terminal db1 "$(quick_start 'tamadactl switchover')"

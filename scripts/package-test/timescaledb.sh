@@ -42,7 +42,7 @@ set_up_timescaledb() {
   quietly db1 "$(timescaledb_block 'Preload it' 1)"
   settle db1 1
   healthy db1
-  quietly "$leader" "$(timescaledb_block 'Create the extension' 1) --ignore disk-space-low --ignore disk-inodes-low"
+  quietly "$leader" "$(timescaledb_block 'Create the extension' 1) $accepted_findings"
 }
 
 update_timescaledb() {
