@@ -3,6 +3,7 @@
 use super::hosts::Hosts;
 use super::on_hosts;
 use super::restore::install;
+use crate::cluster::wait;
 
 /// Whether a rule admits a client that connects from this host to the address. PostgreSQL then asks for the password.
 pub(super) fn admits(hosts: &Hosts, host: usize, address: &str, user: &str) -> bool {
@@ -23,5 +24,17 @@ fn clients_come_from_the_subnet_of_the_member_and_not_from_the_providers() {
         hosts.wait_for_replicas(0, 0);
         assert!(admits(&hosts, 1, "10.0.0.1", "app") && admits(&hosts, 0, "localhost", "app"));
         assert!(!admits(&hosts, 1, "203.0.113.1", "app"));
+
+        // The rule of earlier releases.
+        let [old, new] = ["samenet", "{subnets}"].map(|address| format!("'hostssl all all {address} scram-sha-256'"));
+        hosts.succeeds(0, &format!("tamadactl hba add {old} && tamadactl hba remove {new}"));
+        assert!(admits(&hosts, 1, "203.0.113.1", "app"));
+        let hint = wait("doctor warns", || {
+            let findings = hosts.run(0, "tamadactl doctor -f json").unwrap_or_else(|findings| findings);
+            let finding = findings.split_once("203.0.113.0/24")?.1;
+            Some(finding[finding.find("tamadactl hba add")?..].split('"').next()?.to_owned())
+        });
+        hosts.succeeds(0, &hint.replace("sudo ", ""));
+        assert!(admits(&hosts, 1, "10.0.0.1", "app") && !admits(&hosts, 1, "203.0.113.1", "app"));
     });
 }

@@ -1,4 +1,5 @@
-//! The check that a failover locks no client out: every possible leader has the same `pg_hba.conf` for clients.
+//! The checks of the clients' rules: every possible leader has the same `pg_hba.conf` for them, and admits no network by
+//! accident.
 
 use std::collections::BTreeSet;
 
@@ -30,6 +31,9 @@ fn access(member: &Diagnosed) -> Result<Access<'_>, String> {
 
 pub fn clients(input: &Input<'_>, findings: &mut Findings) -> String {
     let mut members = input.each(findings, access);
+    if members.len() == input.cluster.members.len() {
+        other_networks(&members, findings);
+    }
     members.retain(|(name, _)| input.can_lead(name));
     let hiding: Vec<_> = members.iter().filter(|(_, one)| one.source.hides_dynamic).map(|(name, _)| *name).collect();
     if !hiding.is_empty() {
@@ -81,12 +85,35 @@ pub fn clients(input: &Input<'_>, findings: &mut Findings) -> String {
     "every possible leader has the same rules for clients in pg_hba.conf".to_owned()
 }
 
+/// Only the rule that `tamada init` once wrote counts, and only when every agent knows the address that replaces it.
+fn other_networks(members: &[(&str, Access<'_>)], findings: &mut Findings) {
+    let [old, new] = ["samenet", "{subnets}"].map(|address| format!("hostssl all all {address} scram-sha-256"));
+    let (mut names, mut networks) = (Vec::new(), BTreeSet::new());
+    for (name, access) in members {
+        let Some(others) = &access.source.other_subnets else { return };
+        if !others.is_empty() && access.rules.iter().any(|rule| text(rule) == old) {
+            names.push(*name);
+            networks.extend(others.iter().map(String::as_str));
+        }
+    }
+    if !names.is_empty() {
+        let networks = Vec::from_iter(networks).join(", ");
+        let message = format!("the rule '{old}' also admits {networks}, where the cluster has no address");
+        let hint = format!(
+            "add a rule for each of your clients there, then run: sudo tamadactl hba add '{new}' && sudo tamadactl hba \
+             remove '{old}'"
+        );
+        findings.warn(Code::HbaAdmitsOtherNetwork, message).on_members(&names).hint(hint);
+    }
+}
+
+fn text(rule: &HbaRule) -> String {
+    format!("{} {} {} {} {}", rule.kind, rule.databases, rule.users, address_as_written(rule), rule.method)
+}
+
 fn client_rules(access: &Access<'_>, hosts: &BTreeSet<String>) -> ClientRules {
     let rules: Vec<_> = access.rules.iter().filter(|rule| !is_for_a_member(rule, access.source, hosts)).collect();
-    let text = |rule: &&HbaRule| {
-        format!("{} {} {} {} {}", rule.kind, rule.databases, rule.users, address_as_written(rule), rule.method)
-    };
-    rules.chunk_by(|a, b| a.method == b.method).map(|run| run.iter().map(text).collect()).collect()
+    rules.chunk_by(|a, b| a.method == b.method).map(|run| run.iter().copied().map(text).collect()).collect()
 }
 
 /// A host often lists only itself, or only the others. The logins show whether such rules suffice.
