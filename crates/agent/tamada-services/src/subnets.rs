@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tamada_config::CheckedConfig;
 use tamada_model::Cluster;
-use tamada_pg_client::hba::subnets::{HostSubnets, IpNet, Subnets};
+use tamada_pg_client::hba::subnets::{self, HostSubnets, IpNet, Subnets};
 use tamada_postgres::Postgres;
 use tamada_process::disk::ThreadLimit;
 
@@ -23,25 +23,29 @@ pub struct SubnetWatch {
     /// Lists this host's addresses with their prefix lengths. It may block.
     interfaces: fn() -> Vec<IpNet>,
     thread: ThreadLimit,
-    has_found_own: bool,
 }
 
 impl SubnetWatch {
     pub fn new(postgres: &Postgres, interfaces: fn() -> Vec<IpNet>) -> Self {
-        Self { postgres: postgres.clone(), interfaces, thread: ThreadLimit::new(1), has_found_own: false }
+        Self { postgres: postgres.clone(), interfaces, thread: ThreadLimit::new(1) }
     }
 
-    /// The subnets stay as they were while the host's own is no longer found, so that a DNS outage locks no client out.
-    pub async fn update(&mut self, checked: &CheckedConfig, cluster: Option<&Cluster>, timeout: Duration) {
+    /// No subnet is dropped while the host's own is not found, also after a restart of the agent, so that a DNS outage locks
+    /// no client out.
+    pub async fn update(&self, checked: &CheckedConfig, cluster: Option<&Cluster>, timeout: Duration) {
         let own = checked.postgres.connect_address.0.clone();
         let hosts: Vec<_> = [own].into_iter().chain(cluster.into_iter().flat_map(Cluster::member_hosts)).collect();
         let vips: Vec<_> = checked.vip.addresses.iter().map(|address| address.vip.net()).collect();
         let resolve = |host: String| (host, 0).to_socket_addrs().into_iter().flatten().map(|it| it.ip()).collect();
         let interfaces = self.interfaces;
         let look_up = move || find(&interfaces(), hosts.into_iter().map(resolve), &vips);
-        let Ok((has_own, found)) = self.thread.run(timeout, look_up).await else { return };
-        self.has_found_own |= has_own;
-        if has_own == self.has_found_own && self.postgres.hba().record_subnets(found) {
+        let (hba, (has_own, mut found)) =
+            (self.postgres.hba(), self.thread.run(timeout, look_up).await.unwrap_or_default());
+        if !has_own {
+            let written = subnets::written_in(&hba.text().await.unwrap_or_default());
+            found.served.extend(written.into_iter().chain(hba.subnets().served));
+        }
+        if hba.record_subnets(found) {
             self.postgres.configurator().converge_soon();
         }
     }
@@ -76,7 +80,16 @@ impl Service for SubnetWatch {
 
     async fn round(&mut self, input: &Input) -> Round {
         self.update(&input.layers.checked, input.report.cluster.as_deref(), TIMEOUT).await;
-        Round { next: Next::Within(INTERVAL), ..Round::default() }
+        let config = &input.layers.checked.postgres;
+        let is_used = config.pg_hba.iter().flatten().any(|rule| subnets::is_in(rule));
+        let problem = (is_used && self.postgres.hba().subnets().served.is_empty()).then(|| {
+            format!(
+                "pg_hba's address {{subnets}} admits only this host, because {} is in the subnet of no interface; admit \
+                 your clients' networks with `tamadactl hba add`",
+                config.connect_address.0
+            )
+        });
+        Round { problems: Vec::from_iter(problem), next: Next::Within(INTERVAL), ..Round::default() }
     }
 
     fn recover(&mut self) {}

@@ -161,7 +161,7 @@ async fn prepare(
     }
     postgres.configurator().set_paused(checked.settings.pause);
     postgres.standbys().record_members(&joined.cluster, checked.settings.ttl);
-    let mut subnets = SubnetWatch::new(&postgres, tamada_init::interface_networks);
+    let subnets = SubnetWatch::new(&postgres, tamada_init::interface_networks);
     subnets.update(checked, Some(&joined.cluster), FIRST_TIMEOUT).await;
     postgres.configurator().reconfigure(checked.postgres.clone(), false).await;
     postgres.adopt().await;

@@ -26,7 +26,7 @@ pub fn is_in(line: &str) -> bool {
 }
 
 /// A list without the placeholder stays as it is, byte for byte. Each new line ends with the placeholder as a comment,
-/// from which a copy of the cluster learns the subnets of its original.
+/// from which a restarted agent and a copy of the cluster learn the subnets.
 pub fn expand_all(entries: Vec<String>, subnets: &Subnets) -> Vec<String> {
     if !entries.iter().any(|entry| entry.contains(PLACEHOLDER)) {
         return entries;
@@ -37,6 +37,16 @@ pub fn expand_all(entries: Vec<String>, subnets: &Subnets) -> Vec<String> {
         networks.map(|net| format!("{}{net}{} # {PLACEHOLDER}", &line[..span.start], &line[span.end..])).collect()
     };
     super::line::split(&entries).into_iter().flat_map(expand).collect()
+}
+
+/// The subnets for which [`expand_all`] has written the lines of this file.
+pub fn written_in(file: &str) -> Subnets {
+    let lines = file.lines().filter(|line| line.ends_with(PLACEHOLDER));
+    let addresses = lines.filter_map(|line| Some(super::line::fields(line).get(3)?.text()));
+    addresses
+        .filter(|address| !LOOPBACK.contains(&address.as_str()))
+        .filter_map(|address| address.parse().ok())
+        .collect()
 }
 
 #[cfg(test)]
@@ -50,5 +60,6 @@ mod tests {
         let rules =
             ["127.0.0.1/32", "::1/128", "10.0.0.0/24"].map(|net| format!("hostssl a b {net} md5 # {{subnets}}"));
         assert_eq!(expanded, [&entries[..1], &rules].concat());
+        assert_eq!(written_in(&expanded.join("\n")), ["10.0.0.0/24".parse().unwrap()].into());
     }
 }
