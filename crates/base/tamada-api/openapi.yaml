@@ -1379,6 +1379,7 @@ components:
           items:
             type: object
             properties: {rule: {type: string}, rejects: {type: boolean}, admitted_by: {type: string}}
+        knows_subnets: {type: boolean}
 
     Settings:
       type: object

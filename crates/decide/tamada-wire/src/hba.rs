@@ -31,6 +31,9 @@ pub struct HbaStatus {
     /// For the rules in the request, or else the member's own.
     #[serde(default)]
     pub router_bypasses: Vec<RouterBypass>,
+    /// An agent that does not know the address `{subnets}` accepts it, because PostgreSQL takes it for a host name.
+    #[serde(default)]
+    pub knows_subnets: bool,
 }
 
 /// An address rule that the member's router lets clients past.

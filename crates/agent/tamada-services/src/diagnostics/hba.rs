@@ -30,6 +30,7 @@ impl Collector {
             problem: status.problem,
             verdict,
             router_bypasses,
+            knows_subnets: true,
         }
     }
 }

@@ -17,7 +17,7 @@ use tamada_model::{Action, Document};
 use tamada_pg_client::hba::line::LineError;
 use tamada_pg_client::hba::members::Hosts;
 use tamada_pg_client::hba::order::Shadow;
-use tamada_pg_client::hba::{line, members, order};
+use tamada_pg_client::hba::{line, members, order, subnets};
 
 use super::config_key::{self, edited_concurrently};
 use crate::cli::{Args, BEFORE, RULE};
@@ -157,8 +157,16 @@ async fn plan(
 }
 
 fn require_support(verdicts: &Survey, before: &[String], after: &[String]) -> Result<(), Failure> {
-    if after.iter().any(|text| members::is_in(text) && !before.contains(text)) {
+    let adds = |has: fn(&str) -> bool| after.iter().any(|text| has(text) && !before.contains(text));
+    if adds(members::is_in) {
         verdicts.require_all("An agent that does not know {members} could not load this rule")?;
+    }
+    if adds(subnets::is_in) && !before.iter().any(|text| subnets::is_in(text)) {
+        let reason = "An agent that does not know {subnets} would admit no client by this rule";
+        verdicts.require_all(reason)?;
+        if let Some((name, _)) = verdicts.statuses().find(|(_, status)| !status.knows_subnets) {
+            return Err(Failure::Command(format!("{reason}, so upgrade {name} first")));
+        }
     }
     Ok(())
 }
