@@ -171,7 +171,8 @@ impl Merge {
             Some(rules) => rules.iter().any(|rule| line::has_secret(rule)),
             None => masked(path, old) != *old,
         };
-        let is_undeclared = matches!(path, ["notify"] | ["backup", "encrypted"] | ["backup", "pgbackrest", "stanza"]);
+        let is_undeclared =
+            matches!(path, ["notify" | "private_api"] | ["backup", "encrypted"] | ["backup", "pgbackrest", "stanza"]);
         if is_omitted && (is_basic && !self.is_complete || is_undeclared) {
             return Some(old.clone());
         }
