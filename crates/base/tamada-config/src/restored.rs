@@ -75,7 +75,10 @@ pub fn restore(file: &Document, initial: &Document, source: &Source, stanza: &st
     let of_file = PURPOSES
         .map(|purpose| text(file, &format!("postgresql.authentication.{purpose}.username")).unwrap_or_default());
     let old = former.configuration.as_ref().unwrap_or(initial);
-    let old_rules = former.configuration.as_ref().and_then(|old| file_lines(old, RULES));
+    // A successor keeps the list of each role, and a copy has only one.
+    let of_primary = source.is_copy.then_some(key!("postgresql.pg_hba_primary"));
+    let old_rules =
+        of_primary.into_iter().chain([RULES]).find_map(|list| file_lines(former.configuration.as_ref()?, list));
     let old_rules = old_rules.unwrap_or_else(|| former.pg_hba.clone());
     let recorded = if former.roles[0].is_some() { former.roles } else { roles_in(&old_rules) };
     let roles: RoleNames = std::array::from_fn(|at| recorded[at].clone().unwrap_or_else(|| of_file[at].clone()));
@@ -287,6 +290,13 @@ mod tests {
             let rules = as_on_the_original(rule, &file);
             assert_eq!(rules.iter().map(|rule| rule.split(' ').nth(3).unwrap()).collect::<Vec<_>>(), networks);
         }
+    }
+
+    #[test]
+    fn a_copy_has_the_rules_of_the_primary() {
+        let mut old = adopted();
+        old["postgresql"]["pg_hba_primary"] = json!([ADOPTED]);
+        assert_eq!(restored(true, &old, [None; 3]).0["postgresql"]["pg_hba"], json!([ADOPTED]));
     }
 
     #[test]
