@@ -87,7 +87,3 @@ fn set(parameters: &mut Document, name: &str, value: impl Into<Value>) {
     parameters.retain(|own, _| !own.eq_ignore_ascii_case(name));
     parameters.insert(name.to_owned(), value.into());
 }
-
-pub fn warning(effective: &Document) -> Option<String> {
-    section(effective, key!("citus")).filter(|it| it.is_empty()).map(|_| "citus is ignored: it is empty".to_owned())
-}

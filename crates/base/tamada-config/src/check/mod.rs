@@ -157,7 +157,6 @@ fn check_with(
     citus::imply_parameters(&mut postgres);
     postgres.is_isolated = crate::restored::is_isolated(&dynamic_in_force);
     postgres.hold = crate::dynamic::subscriptions::hold(&dynamic_in_force);
-    warnings.extend(citus::warning(&effective));
     warnings.extend(authentication::warnings(&effective));
     let dcs = dcs::dcs_config(&effective, local.environment());
     let me = member::local_member(&effective, &restapi, &postgres, &dcs);
