@@ -143,6 +143,7 @@ fn nothing_is_overwritten_or_left_half_written() {
         hosts.succeeds(0, &format!("cp -r main/db1 kept && chmod -R a+r main/db1 && umask 77 && {install}"));
         assert_eq!(hosts.succeeds(0, "ls main/db1"), "ca.crt\nhost.crt\n");
         assert!(hosts.succeeds(0, &install).contains("already installed"));
+        refused(&hosts, &format!("{install} --interface lo"), "has another bin_dir or interface");
         refused(&hosts, &install.replace("/etc", "/other"), "an installation has removed its secrets");
         // The role of Ansible tries a renewal on a copy of the installed files, below the directory itself.
         hosts.succeeds(

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use super::service::HostKind;
 use super::trust::Trust;
-use super::{HostError, InstallOptions, update};
+use super::{HostError, InstallOptions, complete, update, with_placeholder};
 use crate::application::pooler;
 use crate::error::Error;
 use crate::files::{read, read_if_present};
@@ -63,6 +63,13 @@ pub fn repeat(options: &InstallOptions, script: &mut Script) -> Result<Option<St
         return Ok(None);
     }
     let kind = if target.join(WITNESS_FILE).exists() { HostKind::Witness } else { HostKind::Member };
+    let installed = read(&target.join(kind.file()))?;
+    let wanted = complete(&installed, options)?;
+    let is_chosen = options.bin_dir.is_some() || options.interface.is_some();
+    if is_chosen && wanted != installed && with_placeholder(&wanted, false).as_ref() != Some(&installed) {
+        let hint = "the installed file has another bin_dir or interface; edit it there.";
+        return Err(Error::Exists { path: target.join(kind.file()), hint });
+    }
     if options.starts {
         kind.service().check_available()?;
     }
