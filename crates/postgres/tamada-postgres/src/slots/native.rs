@@ -27,16 +27,22 @@ pub(crate) struct NativeSync {
 
 impl Slots {
     /// Once on, it stays on while one of its copies exists, because nothing else can advance or drop that.
+    ///
+    /// An undeclared slot does not turn it on beside a declared one. The declared slot would lose the agent's copy, and
+    /// PostgreSQL's is usable only when the consumer has advanced.
     pub(super) fn needs_native_sync(&self, plan: &SlotPlan) -> bool {
         let has_undeclared = self.connector.major() >= PgMajor::of(17)
-            && plan.logical.iter().any(|slot| plan.undeclared.contains_key(&slot.name));
+            && !plan.logical.is_empty()
+            && plan.logical.iter().all(|slot| plan.undeclared.contains_key(&slot.name));
         let may_start = (has_undeclared || self.configurator.holds_consumers()) && !plan.is_indirect;
         let is_on = self.configurator.derives_native_sync();
         self.consumers.with(|consumers| {
             let native = &mut consumers.native;
             native.is_indirect = plan.is_indirect;
+            let is_copied_by_agent =
+                |name: &String| consumers.record.permanent.contains(name) || plan.undeclared.contains_key(name);
             let is_needed = has_undeclared
-                || plan.failover_slots.iter().any(|name| !consumers.record.permanent.contains(name))
+                || !plan.failover_slots.iter().all(is_copied_by_agent)
                 || native.leader_has_synced_slot && !plan.logical.is_empty();
             may_start && is_needed || is_on && native.has_synced_slot
         })

@@ -136,7 +136,8 @@ impl Slots {
             consumers.record.follow(status, live, timeline.is_some() && status.timeline > timeline);
             if is_new && live.is_primary() {
                 let published = status.undeclared_slots.keys().chain(&status.logical_slots);
-                let missing = published.filter(|name| live.slots.iter().all(|slot| slot.name != **name));
+                let missing =
+                    published.filter(|name| live.slots.iter().all(|slot| slot.name != **name || slot.is_lost()));
                 succession.missing.extend(missing.cloned());
             }
         });

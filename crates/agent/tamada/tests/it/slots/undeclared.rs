@@ -124,6 +124,29 @@ fn postgresql_copies_a_tools_slot_in_any_mode() {
     }
 }
 
+#[test]
+#[ignore = "make test-all"]
+fn a_tools_slot_does_not_cost_an_idle_declared_one_its_copy() {
+    if tamada_testing::majors().is_none() {
+        return;
+    }
+    let slots = json!({"cdc": {"type": "logical", "database": "postgres", "plugin": "test_decoding"}});
+    let settings = json!({"synchronous_mode": "quorum", "manage_synchronized_standby_slots": true, "slots": slots});
+    let mut cluster = start(Some(18), 2, &settings);
+    await_copies(&cluster, 0, 1, 1);
+    sql(&cluster, 0, "insert into t values (1)");
+    sql(&cluster, 0, "select pg_create_logical_replication_slot('tool', 'test_decoding')");
+    wait("the standby has both copies, although nothing reads cdc", || {
+        let advance = "select pg_replication_slot_advance('tool', pg_current_wal_lsn())";
+        cluster.sql(0, "checkpoint").and_then(|_| cluster.sql(0, advance)).ok()?;
+        let status = cluster.status(1)?;
+        (status["logical_slots"].as_array()?.len() == 2 && status["quorum_standby"] == true).then_some(())
+    });
+    cluster.kill_host(0);
+    wait("the standby is promoted", || cluster.sql(1, "insert into t values (2)").ok());
+    assert_eq!(consume(&cluster, 1), Ok(vec![1, 2]));
+}
+
 fn a_dropped_slot_never_returns(major: u32) {
     let mut cluster = start(Some(major), 2, &json!({"maximum_lag_on_failover": 1 << 30}));
     let drop_on = |cluster: &TestCluster, primary: usize, names: [&str; 2]| {
