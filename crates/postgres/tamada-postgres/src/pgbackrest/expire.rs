@@ -33,10 +33,8 @@ impl PgBackRest {
     ) -> Result<(), PgError> {
         let tool = self.tool()?;
         let mut expire = command(&tool, "expire", &self.connector).await;
-        // Without any schedule, the operator's own requests stand in for it.
         let counts_backups = |managed: &&ManagedRepository| {
-            managed.has_schedule
-                && tool.repo.is_none_or(|repo| repo == 1)
+            tool.repo.is_none_or(|repo| repo == 1)
                 && config_file::option(managed, "repo1-retention-full-type").as_deref() != Some("time")
         };
         if let Some(managed) = tool.managed.as_deref().filter(counts_backups) {
