@@ -2,12 +2,13 @@
 //!
 //! No command prints the passphrase or makes one up, so a stored passphrase has always come from the operator.
 
-use tamada_config::backup_repository::{url, with_encryption};
+use tamada_config::backup_repository::{may_encrypt, url, with_encryption};
 use tamada_config::secrets::{Entry, Keys, Name, Sealed, passphrase};
+use tamada_model::document::scalar_text;
 use tamada_model::{Document, RepositoryUrl};
 use tamada_wire::backup_trial::Encryption;
 
-use super::backups_setup::{OLDER, Trials, refusal, store};
+use super::backups_setup::{OLDER, Trials, refusal, stanzas, store};
 use crate::cli::{Args, CLUSTER, ENCRYPT, NO_ENCRYPT};
 use crate::context::Context;
 use crate::failure::Failure;
@@ -50,6 +51,26 @@ async fn read(ctx: &mut Context) -> Result<Entry, Failure> {
     }
 }
 
+/// Whether the leader finds the cluster's stanza in the present repository.
+async fn has_stanza(ctx: &Context, named: &NamedCluster) -> bool {
+    let Some((name, leader)) = named.cluster.leader_name().zip(named.cluster.leader_member()) else { return false };
+    let config = named.config_in_force();
+    let own = tamada_config::value_at(&config, "backup.pgbackrest.stanza").map(scalar_text);
+    stanzas(ctx, name, leader).await.is_ok_and(|found| own.is_some_and(|own| found.contains(&own)))
+}
+
+/// For `edit-config`, which tries no repository.
+pub(super) fn require_kept(ctx: &Context, named: &NamedCluster, after: &Document) -> Result<(), Failure> {
+    let before = named.config_in_force();
+    let is_changed = url(&before).is_some() && url(&before) == url(after) && may_encrypt(&before) != may_encrypt(after);
+    match is_changed && in_force(ctx, named).is_some() {
+        true => {
+            Err(refusal("with another backup.encrypted, the members could neither read the repository nor archive"))
+        }
+        false => Ok(()),
+    }
+}
+
 /// What a set-up does about encryption.
 pub(super) struct Choice {
     /// From `--encrypt`.
@@ -62,8 +83,10 @@ impl Choice {
     /// What was decided for a former repository does not hold for a new one.
     pub async fn of(ctx: &mut Context, args: &Args, named: &NamedCluster, is_new: bool) -> Result<Self, Failure> {
         let passphrase = if args.flag(ENCRYPT) { Some(read(ctx).await?) } else { None };
-        // A trial would not notice the backups of a volume that is not mounted.
-        if passphrase.as_ref().is_some_and(|given| !is_new && Some(&given.value) != in_force(ctx, named).as_ref()) {
+        // The trial tries it on the present stanza, which is the way back from an interrupted move. It would not notice
+        // the backups of a volume that is not mounted.
+        let is_other = passphrase.as_ref().is_some_and(|given| Some(&given.value) != in_force(ctx, named).as_ref());
+        if is_other && !is_new && !has_stanza(ctx, named).await {
             return Err(refusal(ONLY_EMPTY));
         }
         let is_moving = is_new && url(&named.config_in_force()).is_some();

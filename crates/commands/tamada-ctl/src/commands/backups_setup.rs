@@ -85,7 +85,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     if let Some(keys) = keys {
         secrets::change_to(ctx, &named, Name::S3, keys).await?;
     }
-    encryption.store_passphrase(ctx, &named).await?;
+    encryption.store_passphrase(ctx, &named).await.map_err(|failure| failure.with_hints([REPEAT.to_owned()]))?;
     ctx.if_interrupted = Some(Failure::command("Interrupted").with_hints([REPEAT.to_owned()]));
     let mut earlier = BackupTasks::of(&ctx.read_again(&named).await?.cluster)[Task::Full].last_success.take();
     if let Some(host) = trials.values().find_map(|trial| trial.repository_host.as_deref()) {

@@ -131,6 +131,7 @@ async fn require_valid(
     before: &Document,
     after: &Document,
 ) -> Result<(), Failure> {
+    super::backups_encryption::require_kept(ctx, named, &in_force(after))?;
     let dcs = ctx.setup.dcs_config()?.section();
     super::apply::require_none(&side_effects(&in_force(before), &in_force(after)))?;
     require_no_mistake(&new_mistakes(before, after, dcs))?;
