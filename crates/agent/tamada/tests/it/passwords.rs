@@ -106,10 +106,10 @@ fn lose_rotations_in_a_failover(hosts: &mut Hosts) {
     for name in ["superuser", "superuser", "replication", "rewind", "restapi"] {
         rotate(hosts, replica, name);
     }
-    let logged = hosts.cluster.log(leader).len();
     hosts.start(leader);
     assert_eq!(leader_and_replica(hosts), (replica, leader));
-    assert!(hosts.cluster.log(leader)[logged..].contains("pg_rewind exit code=0"));
+    // The rewind's own logins have succeeded before it finds the commits that only this member has.
+    assert!(hosts.cluster.data_dir(leader).with_added_extension("set-aside.1").join("global").is_dir());
     hosts.wait_until_healthy(WITNESS);
 }
 

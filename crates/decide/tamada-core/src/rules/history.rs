@@ -3,6 +3,9 @@
 
 use tamada_model::{Cluster, HistoryEntry, HistoryFile, Loss, Lsn, MemberName, PotentialLoss, Timeline};
 
+use crate::rules::synchronous;
+use crate::types::view::View;
+
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum HistoryUpdate {
     Nothing,
@@ -68,6 +71,42 @@ pub fn rewritten(
         last.loss = if is_anothers { loss.or(last.loss.take()) } else { last.loss.take().or(loss) };
     }
     latest(entries, keep)
+}
+
+/// The potential loss of a promotion at `from` that this agent has adopted, with the lock, in a synchronous cluster. Only
+/// the process that won the race knew whether this member had every commit.
+pub fn inherited_loss(view: &View<'_>, from: Lsn) -> Option<PotentialLoss> {
+    let is_adopted = !view.state.leader.has_raced && !view.postgres().callback_called;
+    (is_adopted && synchronous::is_on(view.settings)).then_some(PotentialLoss {
+        leader: None,
+        from,
+        last_reported: from,
+    })
+}
+
+/// [`inherited_loss`] for a primary whose promotion is not in the key yet.
+pub fn unrecorded_loss(view: &View<'_>, cluster: &Cluster) -> Option<PotentialLoss> {
+    let file = view.observed.gathered.history_file.as_ref()?.as_ref().filter(|file| !matches_file(cluster, file))?;
+    inherited_loss(view, file.lines.last()?.1)
+}
+
+/// Marks this member's promotion if it may have lost commits that a synchronous cluster had acknowledged, or abandons
+/// a promotion that has. The members that hold such commits then keep them.
+pub fn mark_last(view: &View<'_>, cluster: &Cluster, entries: &mut [HistoryEntry]) {
+    let Some(first) = entries.first().map(|entry| entry.timeline) else { return };
+    let is_abandoned = |known: &HistoryEntry| {
+        known.timeline >= first
+            && !entries.iter().any(|entry| (entry.timeline, entry.lsn) == (known.timeline, known.lsn))
+    };
+    let inherits =
+        entries_in_dcs(cluster).iter().any(|known| known.may_lack_synchronous_commits() && is_abandoned(known));
+    // The mode may have been turned off to let this member take over.
+    let was_synchronous = synchronous::is_on(view.settings) || view.state.leader.replaced.is_some();
+    if let Some(last) = entries.last_mut()
+        && (inherits || was_synchronous && matches!(last.loss, Some(Loss::Potential(_))))
+    {
+        last.mark_as_lacking_synchronous_commits();
+    }
 }
 
 /// The entries that a standby leader must write, if they differ from the key. `file` is `None` on timeline 1.

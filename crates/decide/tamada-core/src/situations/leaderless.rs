@@ -67,8 +67,26 @@ fn potential_loss(view: &View<'_>, cluster: &Cluster) -> Option<PotentialLoss> {
     let has_votes = view.settings.synchronous_cross_site != CrossSite::Any
         && request_in_race(view, cluster).is_none()
         && Election::of(view, cluster).is_quorum();
-    let may_lose = !has_all && !has_votes && !follows && !view.is_primary() && !is_synchronous;
-    may_lose.then_some(PotentialLoss { leader, from: mine, last_reported: published })
+    let is_proven = has_all || has_votes || view.is_primary() || is_synchronous;
+    if !follows && (!is_proven || voids_proof(view, cluster, mine, is_manual)) {
+        let leader = leader.filter(|leader| !is_proven || *leader != view.me.name);
+        return Some(PotentialLoss { leader, from: mine, last_reported: published });
+    }
+    // `/sync` names the winner before its promotion, which proves nothing if it has to race again.
+    view.state.leader.potential_loss.clone().filter(|loss| loss.from == mine && !view.state.race.another_has_led)
+}
+
+/// Whether a synchronous cluster may have acknowledged commits that this member lacks, whatever the keys say of it.
+fn voids_proof(view: &View<'_>, cluster: &Cluster, mine: Lsn, is_manual: bool) -> bool {
+    let Some(sync) = synchronous::active(view.settings, cluster) else { return false };
+    let Some(standby) = view.live().and_then(Live::standby) else {
+        // It was promoted by hand.
+        return view.settings.pause && !sync.includes(&view.me.name);
+    };
+    // Its slot shows what it had confirmed, so it was put back to a snapshot. A torn record holds no commit.
+    let has_gone_back =
+        cluster.status.slots.get(&view.me.name.slot_name()).copied() > standby.torn_record_end.max(Some(mine));
+    has_gone_back || cluster.status.recovered || is_manual && cluster.is_sync_outdated()
 }
 
 fn former_leader_has_shut_down(view: &View<'_>, cluster: &Cluster) -> bool {

@@ -278,7 +278,10 @@ fn promote(view: &View<'_>, cluster: &Cluster, lease: HeldLease) -> Step {
         return sync_step.before_leading().into();
     }
     let reason = if view.state.race.won { Reason::PromotingAfterRace } else { Reason::PromotingWithLock };
-    Decision::new(Verdict::Promote(lease), reason)
+    let mut decision = Decision::new(Verdict::Promote(lease), reason);
+    let inherited = view.wal_position().and_then(|from| history::inherited_loss(view, from));
+    decision.updates.extend(inherited.map(|loss| StateUpdate::PotentialLoss(Some(loss))));
+    decision
         .update(StateUpdate::RaceSettled)
         .update(StateUpdate::Promoting)
         .notes(data_loss_note(view))
@@ -377,6 +380,7 @@ pub fn lead(view: &View<'_>, cluster: &Arc<Cluster>) -> Step {
         decision = decision.update(StateUpdate::Rewind(Rewind::Unchecked));
     }
     decision.updates.extend(newly_recorded(view, cluster).map(StateUpdate::HistoryVerified));
+    decision.updates.extend(history::unrecorded_loss(view, cluster).map(|loss| StateUpdate::PotentialLoss(Some(loss))));
     let synchronous = synchronous::next_step(view, cluster);
     decision = decision.notes(synchronous.notes);
     // Commits may be waiting for these steps, so `/history` comes after them. Another cycle follows each at once.
@@ -475,8 +479,10 @@ fn history_update(view: &View<'_>, cluster: &Cluster) -> Option<Housekeeping> {
         HistoryUpdate::RewriteFrom(_) => {
             let file = view.observed.gathered.history_file.as_ref()?.as_ref()?;
             let keep = view.settings.max_timelines_history;
-            let potential_loss = view.state.leader.potential_loss.as_ref();
-            Some(Housekeeping::WriteHistory(history::rewritten(cluster, file, &view.me.name, keep, potential_loss)))
+            let loss = view.state.leader.potential_loss.clone().or_else(|| history::unrecorded_loss(view, cluster));
+            let mut entries = history::rewritten(cluster, file, &view.me.name, keep, loss.as_ref());
+            history::mark_last(view, cluster, &mut entries);
+            Some(Housekeeping::WriteHistory(entries))
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use tamada_model::{ArchivedCommits, Code, Live, LocalWal, Lsn, MemberName, PeerResponse, Role, Timeline, WalBytes};
 
+use crate::rules::divergence::DISCARD;
 use crate::rules::race::{Election, own_effective_position, running_lease};
 use crate::types::decision::{Ineligible, Reason};
 use crate::types::fencing::FencingDevice;
@@ -230,7 +231,7 @@ fn hint(reason: &Ineligible, view: &View<'_>) -> Option<String> {
             )
         }
         I::NeedsReinitialize => format!(
-            "{}, and reinitialize this member once there is a leader; or name it in a manual failover if no other \
+            "{}. Once there is a leader, {DISCARD}; or name it in a manual failover if no other \
              member has data: {failover}",
             start()
         ),
