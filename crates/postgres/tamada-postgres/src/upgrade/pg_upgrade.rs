@@ -131,7 +131,7 @@ impl Step<'_> {
         self.save_notes(&notes, new).await?;
         let disabled = listed(disabled).map(|indexes| {
             format!(
-                "the agent rebuilds these unique indexes first, and their tables take no writes until then: {indexes}."
+                "the agent rebuilds these unique indexes first, which blocks reads, and their tables take no writes until then: {indexes}."
             )
         });
         Ok(sentences(disabled, notes.describe(&stale)))

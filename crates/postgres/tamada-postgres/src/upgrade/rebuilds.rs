@@ -178,7 +178,8 @@ impl Step<'_> {
     /// Rebuilds the unique indexes, and returns what is left to the operator.
     pub(super) async fn pending_rebuilds(&self) -> Result<Option<String>, PgError> {
         let notes = self.load_notes(&self.files.data_dir()).await?;
-        let failed = if notes.causes.is_empty() { None } else { self.rebuild_unique_indexes().await? };
+        // The operator may have deleted the notes.
+        let failed = self.rebuild_unique_indexes(!notes.causes.is_empty()).await?;
         Ok(sentences(failed, notes.describe(&self.still_stale(&notes).await?)))
     }
 

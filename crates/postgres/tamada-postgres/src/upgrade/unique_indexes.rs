@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use tamada_pg_client::Client;
+use tamada_pg_client::{Client, ClientError};
 
 use super::finish::UTF8;
 use super::programs::listed;
@@ -21,6 +21,10 @@ const CONSTRAINT: &str = "tamada_upgrade_must_rebuild_index_";
 /// Neither an event trigger of the application nor TimescaleDB, which refuses to alter a chunk, takes part.
 const NO_HOOKS: &str = "SET session_replication_role = replica; SET timescaledb.restoring = on";
 const REBUILD_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+const LOCK_ATTEMPTS: u32 = 6;
+const LOCK_NOT_AVAILABLE: &str = "55P03";
+/// `unique_violation` and `exclusion_violation`.
+const DUPLICATES: [&str; 2] = ["23505", "23P01"];
 
 /// Disables the unique and exclusion indexes that are among `suspects`, or use an outdated default collation. Returns
 /// their OIDs and names.
@@ -60,27 +64,50 @@ async fn repairs(client: &mut Client) -> Result<Vec<(String, String)>, PgError> 
     Ok(client.query_rows(&sql).await?.iter().map(|row| (row.text(0), row.text(1))).collect())
 }
 
+/// Runs one of the [`repairs`]. Its wait for the lock holds up the table's readers, so that is short and repeated.
+async fn repair(client: &mut Client, sql: &str) -> Result<(), ClientError> {
+    for _ in 1..LOCK_ATTEMPTS {
+        match client.query(sql).await {
+            Err(ClientError::Refused { sqlstate, .. }) if sqlstate == LOCK_NOT_AVAILABLE => {}
+            result => return result.map(drop),
+        }
+    }
+    client.query(sql).await.map(drop)
+}
+
 impl Step<'_> {
-    /// Rebuilds the disabled indexes. Returns what the operator has to do about those that fail.
-    pub(super) async fn rebuild_unique_indexes(&self) -> Result<Option<String>, PgError> {
-        let limits = format!(" -c lock_timeout=10s -c statement_timeout={}s", REBUILD_TIMEOUT.as_secs());
+    /// Rebuilds the disabled indexes. Returns what the operator has to know of those that fail, and if there
+    /// `are_expected` any, of the databases that cannot be searched.
+    pub(super) async fn rebuild_unique_indexes(&self, are_expected: bool) -> Result<Option<String>, PgError> {
         let mut failures = Vec::new();
         for (_, database) in self.open_databases().await? {
-            let client = &mut self.utf8_session(&database, &limits).await?;
-            client.query(NO_HOOKS).await?;
-            client.timeout = Some(REBUILD_TIMEOUT);
-            for (table, repair) in repairs(client).await? {
-                if let Err(error) = client.query(&repair).await {
-                    failures.push(format!("{table} in the database {database}: {error}"));
+            match self.rebuild_in(&database).await {
+                Ok(found) => failures.extend(found),
+                Err(error) if are_expected => {
+                    failures.push(format!("perhaps some in the database {database}: {}", error.with_causes()));
                 }
+                Err(_) => {}
             }
         }
         Ok(listed(failures).map(|failures| {
-            format!(
-                "these tables refuse inserts and updates until the agent has rebuilt a unique index; delete the rows \
-                 that have become duplicates, or drop the index: {failures}."
-            )
+            format!("these tables refuse inserts and updates until the agent has rebuilt a unique index: {failures}.")
         }))
+    }
+
+    async fn rebuild_in(&self, database: &str) -> Result<Vec<String>, PgError> {
+        let limits = format!(" -c lock_timeout=10s -c statement_timeout={}s", REBUILD_TIMEOUT.as_secs());
+        let mut client = self.utf8_session(database, &limits).await?;
+        client.query(NO_HOOKS).await?;
+        let (pending, mut failures) = (repairs(&mut client).await?, Vec::new());
+        client.timeout = Some(REBUILD_TIMEOUT);
+        for (table, sql) in pending {
+            let Err(error) = repair(&mut client, &sql).await else { continue };
+            let has_duplicates =
+                matches!(&error, ClientError::Refused { sqlstate, .. } if DUPLICATES.contains(&sqlstate.as_str()));
+            let hint = if has_duplicates { ", so delete the duplicates or drop the index" } else { "" };
+            failures.push(format!("{table} in the database {database}: {error}{hint}"));
+        }
+        Ok(failures)
     }
 }
 
