@@ -69,7 +69,7 @@ pub enum KeptCommits {
     None,
     /// All that the source lacks, as after a promotion by hand, or a failover that a synchronous standby has not won. At
     /// the end of one of the source's timelines, those in the backup repository do not count.
-    OnOwnTimeline,
+    All,
     /// Those of a primary that was started again past the fork, if they are later than this failover.
     AfterFailover(crate::Wall),
 }

@@ -322,7 +322,7 @@ pub fn job(job: &Job) -> String {
             let after = if *source_has_checkpointed { "" } else { " after a checkpoint there" };
             let unless = match kept {
                 KeptCommits::None => String::new(),
-                KeptCommits::OnOwnTimeline => ", unless its own timeline has commits".to_owned(),
+                KeptCommits::All => ", unless it has commits past the fork".to_owned(),
                 KeptCommits::AfterFailover(at) => format!(", unless it was started and committed after {}", at.utc()),
             };
             format!("pg_rewind from {}{after}{unless}", upstream(from))

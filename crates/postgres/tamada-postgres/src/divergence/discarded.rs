@@ -34,7 +34,7 @@ impl Histories {
         match kept {
             KeptCommits::None => false,
             // WAL that cannot be read may hold commits, and so may an earlier timeline that the source lacks too.
-            KeptCommits::OnOwnTimeline => match local.await {
+            KeptCommits::All => match local.await {
                 Some((_, last, shared)) if last.start() <= shared.lsn => {
                     waldump::commits(&self.wal, last.timeline, shared.lsn).await != Some(0)
                         && !(last.timeline == shared.timeline && self.are_archived(last, shared.lsn, repository).await)

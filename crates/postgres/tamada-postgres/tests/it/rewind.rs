@@ -132,7 +132,7 @@ async fn rewind_unless(node: &Node, kept: KeptCommits, leader: &Node) -> JobEnd 
 async fn commits_that_no_failover_has_given_up_are_not_rewound() {
     let (a, b) = diverged().await;
     let start = || Job::StartPrimary { timeout: TIMEOUT, sync_names: None };
-    assert_eq!(rewind_unless(&b, KeptCommits::OnOwnTimeline, &a).await, JobEnd::HoldsKeptCommits);
+    assert_eq!(rewind_unless(&b, KeptCommits::All, &a).await, JobEnd::HoldsKeptCommits);
     assert_eq!(b.run(start()).await, JobEnd::Done);
 
     let failover = KeptCommits::AfterFailover(tamada_os::clock::now().wall);
@@ -196,7 +196,7 @@ async fn a_promotion_by_hand_is_rewound_if_it_has_no_commit_and_its_wal_is_repor
     let b = Node::standby_of(&a, "b").await;
     b.replays_all_of(&a).await;
     assert_eq!(b.run(PROMOTE).await, JobEnd::Done);
-    assert_eq!(rewind_unless(&b, KeptCommits::OnOwnTimeline, &a).await, JobEnd::Done);
+    assert_eq!(rewind_unless(&b, KeptCommits::All, &a).await, JobEnd::Done);
     assert_eq!(b.probe().await.discarded.unwrap().transactions, Some(0));
 }
 

@@ -83,6 +83,8 @@ fn a_former_primary_is_set_aside_after_a_manual_failover_and_rewound_after_an_au
     fail_over_by_hand(&mut cluster);
     cluster.start(A);
     assert_eq!(rows_set_aside(&cluster, A), Some(20));
+    let (_, history) = cluster.get(B, "/history").unwrap();
+    assert!(history.contains("; may lack synchronous commits; "), "{history}");
 
     // b has a commit that a has not confirmed.
     wait_for_standbys(&cluster, B, 1);

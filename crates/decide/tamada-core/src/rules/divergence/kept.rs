@@ -38,14 +38,14 @@ fn entries(cluster: &Cluster) -> impl Iterator<Item = &HistoryEntry> {
 pub fn commits(view: &View<'_>, cluster: &Cluster) -> KeptCommits {
     let Some(Divergence::Compared(facts)) = view.divergence(CompareWith::Leader) else { return KeptCommits::None };
     if may_be_acknowledged(view, cluster, facts) {
-        return KeptCommits::OnOwnTimeline;
+        return KeptCommits::All;
     }
     if !view.settings.auto_reinitialize || !may_keep(view) {
         return KeptCommits::None;
     }
     let fork = Fork::of(facts);
     if fork.shared < fork.ours && fork.shared == fork.theirs {
-        return KeptCommits::OnOwnTimeline;
+        return KeptCommits::All;
     }
     let failover =
         fork.failovers(cluster).last().and_then(|last| tamada_model::timestamp::instant(last.at.as_deref()?));
