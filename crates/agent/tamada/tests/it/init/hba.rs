@@ -110,7 +110,8 @@ fn start_released(hosts: &mut Hosts) {
     let fixture = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../fixtures/format-2/init.tar.gz");
     fs::write(hosts.home(0).join("init.tar.gz"), fs::read(fixture).unwrap()).unwrap();
     hosts.succeeds(0, "tar -xzf init.tar.gz && tamada init renew main && cp -r main-renewed/* main/");
-    let settings = "s/^    ttl: 3/    ttl: 10\\n    synchronous_mode: quorum\\n    private_api: true/; s/retry_timeout: 1$/retry_timeout: 4/";
+    let settings = "s/^    ttl: 3/    ttl: 10\\n    synchronous_mode: quorum\\n    private_api: true/; \
+                    s/retry_timeout: 1$/retry_timeout: 4/";
     hosts.succeeds(0, &format!("sed -i '/^vip:/,$d; {settings}' main/db*/tamada.yml"));
     for (host, name) in ["db1", "db2", "witness"].into_iter().enumerate() {
         hosts.set_up(host, name);
