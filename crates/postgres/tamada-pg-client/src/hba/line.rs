@@ -113,7 +113,7 @@ pub enum LineError {
     OpenQuote,
     #[error("include directives and @file are not allowed, because the file can differ between hosts")]
     ReadsFile,
-    #[error("the rule has an LDAP or RADIUS secret, and the dynamic configuration can be read without a password")]
+    #[error("the rule has an LDAP or RADIUS secret, and the dynamic configuration is stored unencrypted")]
     Secret,
     #[error("the only placeholders are {{members}} and {{subnets}}, as the whole address of a rule")]
     Placeholder,

@@ -155,7 +155,7 @@ impl Merge {
             self.error(path, "is masked, but stands for no stored value; set it with `tamadactl edit-config`");
         } else if masked(path, new) != *new {
             let key = printable_key(&path.join("."));
-            self.warnings.push(format!("{key} changes, and may hold a secret; GET /config needs no password"));
+            self.warnings.push(format!("{key} changes, and may hold a secret; the DCS stores it unencrypted"));
         }
         Some(new.clone())
     }
