@@ -41,6 +41,7 @@ pub(crate) use aside::{last_set_aside, set_aside, set_aside_at};
 pub(crate) use backend::Fault;
 pub use backend::Health;
 pub use identity::Identity;
+pub(crate) use identity::random_id;
 pub use seen::CommitMarker;
 pub(crate) use stalls::STALL;
 pub use tables::Stored;

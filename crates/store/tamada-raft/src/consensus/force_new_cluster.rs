@@ -39,7 +39,7 @@ pub(crate) async fn force_new_cluster(disk: &Disk, address: &str, amend: Amend) 
     let (mut keyspace, membership) = machine.state_after(entries);
     let others = membership.nodes().map(|(_, addr)| addr.address.clone());
     let others: Vec<String> = others.filter(|other| other != address).collect();
-    let cluster = fastrand::u64(1..);
+    let cluster = crate::disk::random_id();
     keyspace.set_cluster(cluster);
     for other in &others {
         keyspace.apply(last.index, &Command::Invite { address: other.clone() });
@@ -53,7 +53,7 @@ pub(crate) async fn force_new_cluster(disk: &Disk, address: &str, amend: Amend) 
         let put = Put { key, value: Update::Set(value.into()), lease, previous: Previous::default() };
         keyspace.apply(last.index, &Command::Txn(Txn { then: vec![Op::Put(put)], ..Txn::default() }));
     }
-    let node = fastrand::u64(1..);
+    let node = crate::disk::random_id();
     let term = log.read_vote().await.map_err(failed)?.map_or(0, |vote| vote.leader_id.term) + 1;
     let former = disk.identity();
     let partners: BTreeSet<String> = former.former_partners.into_iter().chain(others.clone()).collect();

@@ -29,10 +29,16 @@ pub struct Identity {
     pub superseded_by: Option<String>,
 }
 
+/// For a node or a cluster; never 0. A generator that the clock seeds gives the same ID to nodes that start together.
+pub(crate) fn random_id() -> u64 {
+    let random = ring::rand::generate(&ring::rand::SystemRandom::new()).expect("the kernel has random numbers");
+    u64::from_le_bytes(random.expose()).max(1)
+}
+
 impl Identity {
     /// A new identity with a random node ID and no cluster.
     pub(super) fn random() -> Self {
-        Self { node: fastrand::u64(1..), ..Self::default() }
+        Self { node: random_id(), ..Self::default() }
     }
 
     pub fn encode(&self) -> Bytes {
@@ -45,5 +51,17 @@ impl Identity {
             return Err("the node ID is 0".to_owned());
         }
         Ok(identity)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn nodes_with_the_same_seed_get_different_ids() {
+        let [first, second] = [(); 2].map(|()| {
+            fastrand::seed(1);
+            super::Identity::random().node
+        });
+        assert_ne!(first, second);
     }
 }

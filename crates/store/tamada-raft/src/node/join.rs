@@ -307,7 +307,7 @@ impl Node {
     async fn assign_cluster_id(&self) {
         if self.machine.cluster().is_none() {
             // If several IDs are proposed, the first one in the log wins.
-            let _ = self.proposer.propose(Command::SetClusterId { cluster: fastrand::u64(1..) }).await;
+            let _ = self.proposer.propose(Command::SetClusterId { cluster: crate::disk::random_id() }).await;
         }
     }
 }
