@@ -14,7 +14,9 @@ use std::time::Duration;
 use serde_json::json;
 use tamada_api::client::{Request, Response};
 use tamada_api::routes;
+use tamada_config::dynamic::subscriptions::{self, Records};
 use tamada_model::document::boolean;
+use tamada_model::hold::Hold;
 use tamada_model::restart_parameters::LimitChange;
 use tamada_model::{Action, CandidateRule, HarmKind, HarmName, MemberName, PendingRestart};
 use tamada_wire::rest::MemberStatus;
@@ -356,7 +358,10 @@ impl Rolling<'_> {
     fn check_unchanged(&self, now: &NamedCluster) -> Result<(), String> {
         undisturbed_leader(now)?;
         check_not_replaced(now, self.leader)?;
-        if now.config_in_force() != self.named.config_in_force() {
+        // The leader keeps its records of the subscriptions there.
+        let settings =
+            |named: &NamedCluster| subscriptions::with(&named.config_in_force(), &Records::new(), &Hold::default());
+        if settings(now) != settings(self.named) {
             return Err("the dynamic configuration has changed since the plan was made".to_owned());
         }
         Ok(())
