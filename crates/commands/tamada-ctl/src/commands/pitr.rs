@@ -89,6 +89,8 @@ async fn start(ctx: &mut Context, args: &Args, named: &NamedCluster) -> Result<(
     let (pitr, response) = post(ctx, name, member, start(restore_fields(args, true))).await?;
     members::show(&mut ctx.console, named, Format::Pretty, Columns::AsNeeded);
     ctx.console.print(plan::describe(named, &pitr, &response));
+    let lost = |slot| format!("the recovery loses the logical slot {slot}, whose consumer must be initialized again");
+    ctx.console.print_warnings(named.cluster.status.logical_slots.iter().map(lost));
     if args.flag(DRY_RUN) {
         ctx.console.print("Dry run: nothing was changed.");
         return Ok(());
