@@ -17,6 +17,11 @@ const HELP: &[Help] = &[
     Help::new("tamadactl backup", "reference/backups.md#Take or verify one now", &["sudo tamadactl backup"]),
     Help::new("tamadactl backups", "operate/backups.md#List the backups", &["sudo tamadactl backups"]),
     Help::new(
+        "tamadactl backups passphrase",
+        "operate/backups.md#Keep the passphrase",
+        &["sudo tamadactl backups passphrase"],
+    ),
+    Help::new(
         "tamadactl backups setup",
         "operate/backups.md#Set it up",
         &["sudo tamadactl backups setup --repo /mnt/backup"],

@@ -50,8 +50,8 @@ fn encryption(input: &Input<'_>, sealed: &Sealed, findings: &mut Findings) {
         Some(true) if sealed.key_id(Name::Passphrase).is_none() => {
             let message = "no backup can be restored without the passphrase, which may exist only on the hosts";
             findings.warn(Code::PassphraseUnconfirmed, message).hint(format!(
-                "keep {scope}/ca off the hosts, and give its file backup-passphrase as standard input to: tamadactl \
-                 backups passphrase {scope}"
+                "keep {scope}/ca off the hosts, and run from there: ssh HOST sudo tamadactl backups passphrase {scope} \
+                 <{scope}/ca/backup-passphrase"
             ));
         }
         Some(false) if config.is_some_and(|config| may_encrypt(&config.value)) => {
