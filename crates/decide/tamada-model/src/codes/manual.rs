@@ -70,8 +70,9 @@ fn each_code_has_one_row_that_says_what_reports_it() {
         };
         let entries = cells.last().unwrap().split("; ").filter(|entry| !alerts.contains_key(entry.trim_matches('`')));
         // The status of a finding depends on the facts, unless the finding is never more than a note.
-        let entries = entries
-            .map(|entry| if entry.starts_with("doctor (") && entry != "doctor (note)" { "doctor" } else { entry });
+        let has_status =
+            |entry: &str| entry.starts_with("doctor (") && !["doctor (note)", "doctor (no event)"].contains(&entry);
+        let entries = entries.map(|entry| if has_status(entry) { "doctor" } else { entry });
         assert_eq!(entries.collect::<Vec<_>>(), expected, "{code}");
         let needs_no_action = expected.iter().all(|entry| entry.contains("(ok)") || entry.contains("(info)"));
         assert_eq!(cells.len(), if needs_no_action { 2 } else { 3 }, "the column \"What to do\" of {code}");

@@ -17,7 +17,7 @@ pub(super) fn admits(hosts: &Hosts, host: usize, address: &str, user: &str) -> b
 fn clients_come_from_the_subnet_of_the_member_and_not_from_the_providers() {
     on_hosts(2, |mut hosts| {
         for host in 0..2 {
-            hosts.cluster.testbed.machine(host).ip(&format!("address add 203.0.113.{}/24 dev net", host + 1));
+            hosts.cluster.testbed.machine(host).ip(format!("address add 203.0.113.{}/24 dev net", host + 1));
         }
         hosts.succeeds(0, "tamada init --name main db1=10.0.0.1");
         install(&mut hosts, 0, "main/db1");

@@ -90,7 +90,7 @@ impl Run {
         if has_backups {
             run.hosts.succeeds(0, "tamadactl backup");
         }
-        run.hosts.switch_over(0);
+        run.hosts.switch_over_with(0, "--accept lost-unlogged-rows");
         run
     }
 

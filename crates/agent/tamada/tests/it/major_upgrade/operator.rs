@@ -68,7 +68,7 @@ fn standbys_link_in_their_own_layout_and_every_command_explains_the_reserve() {
         assert_has(&events, &["upgrade-started", "upgrade-completed"]);
         assert!(!events.contains("failover from") && !events.contains("no-leader"));
         leader(&hosts, standby, 2);
-        hosts.switch_over(standby);
+        hosts.switch_over_with(standby, "--accept lost-unlogged-rows");
         sql(&hosts, leader(&hosts, standby, 2), "insert into u default values; delete from t where n = 0");
         (0..3).for_each(|host| wait_for_rows(&hosts, host, 18, 1000));
     });

@@ -64,7 +64,7 @@ fn an_adopted_debian_server_is_upgraded() {
         let output = hosts.succeeds(0, &format!("{UPGRADE} && tamadactl upgrade --finalize --force"));
         assert!(!output.contains("clones"), "{output}");
         assert_eq!(sql(&hosts, 0, "table u"), "1");
-        hosts.switch_over(0);
+        hosts.switch_over_with(0, "--accept lost-unlogged-rows");
         let query = "select version() like 'PostgreSQL 18%', current_setting('app.token'), n from t";
         assert_eq!([0, 1].map(|host| sql(&hosts, host, query)), ["t|it's secret|1"; 2]);
         hosts.wait_until_healthy(0);
