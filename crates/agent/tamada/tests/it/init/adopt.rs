@@ -231,7 +231,7 @@ fn a_stop_during_the_checkpoint_leaves_the_server_and_its_tablespace_is_cloned_l
         hosts.start(0);
         assert_eq!(hosts.wait_for_replicas(0, 1), "db1");
         assert!(!hosts.cluster.log(1).contains("tamadactl remove"));
-        hosts.switch_over(0);
+        hosts.switch_over_with(0, "--accept lost-unlogged-rows");
         assert_eq!(hosts.wait_for_replicas(0, 1), "db2");
         assert_eq!(sql(&hosts, 1, "update t set n = n + 1 returning n, current_setting('work_mem')"), "2|11MB");
     });
