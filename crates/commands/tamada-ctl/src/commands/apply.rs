@@ -5,7 +5,7 @@
 
 mod effects;
 pub(crate) mod file;
-mod members;
+pub mod members;
 pub(crate) mod merge;
 #[cfg(test)]
 mod tests;

@@ -11,6 +11,7 @@ use tamada_model::{Member, MemberName, Settings};
 use tamada_wire::rest::MemberStatus;
 
 use crate::cli::Args;
+use crate::commands::apply::members::has_applied;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::follower::{self, Follower, Poll};
@@ -22,8 +23,8 @@ use crate::selection::{self, Clusters, Selection, choose_by_role, join_names};
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
 const RESULT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The time that a member needs to reload a configuration that it has read, and to find what is pending.
-pub const RELOAD_TIME: Duration = Duration::from_secs(1);
+/// The time that Patroni gets to reload a configuration that it has read, and to find what is pending.
+const RELOAD_TIME: Duration = Duration::from_secs(1);
 
 pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let Selection { clusters, members } = choose_by_role(ctx, args).await?;
@@ -46,6 +47,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     }
     outcomes.finish()?;
     if ctx.is_strict() {
+        await_next_cycle(ctx, &clusters, &accepted).await?;
         for (name, member, status) in settled(ctx, &clusters, &accepted).await? {
             for cause in
                 rejection(ctx, &name, &member).await.into_iter().chain(status.pending_configuration.into_values())
@@ -70,12 +72,41 @@ async fn rejection(ctx: &Context, name: &MemberName, member: &Member) -> Option<
     }
 }
 
-/// Each member's key and status after its next HA cycle, in which it takes up a reload or a new configuration.
+/// Each member's key and status once it has applied the stored configuration. Right after `edit-config`, a status
+/// still shows what was pending before.
 pub async fn settled(
     ctx: &mut Context,
     clusters: &Clusters,
     names: &[MemberName],
 ) -> Result<Vec<(MemberName, Member, MemberStatus)>, Failure> {
+    let mut unconfirmed = Vec::new();
+    for name in names {
+        let check = async |ctx: &mut Context, now: NamedCluster| {
+            Ok(match has_applied(ctx, &now, name).await {
+                // The status of a member that cannot apply it has the cause.
+                Some(false) => Poll::Incomplete(true),
+                answer => Poll::Done(answer.is_some()),
+            })
+        };
+        let named = clusters.of(name);
+        if !Follower::new(ttl(named) + CONFIRM_TIMEOUT).until(ctx, named, check).await? {
+            unconfirmed.push(name.clone());
+        }
+    }
+    if !unconfirmed.is_empty() {
+        await_next_cycle(ctx, clusters, &unconfirmed).await?;
+        follower::delay(RELOAD_TIME).await;
+    }
+    let mut settled = Vec::new();
+    for name in names {
+        let (member, status) = await_status(ctx, clusters.of(name), name, |_| true).await?;
+        settled.push((name.clone(), member, status));
+    }
+    Ok(settled)
+}
+
+/// A member takes up a reload or a new configuration in its next HA cycle.
+async fn await_next_cycle(ctx: &mut Context, clusters: &Clusters, names: &[MemberName]) -> Result<(), Failure> {
     let mut last_seen = BTreeMap::new();
     for name in names {
         last_seen.insert(name, await_status(ctx, clusters.of(name), name, |_| true).await?.1.dcs_last_seen);
@@ -83,13 +114,7 @@ pub async fn settled(
     for (name, before) in last_seen {
         await_status(ctx, clusters.of(name), name, |now| now.dcs_last_seen != before).await?;
     }
-    follower::delay(RELOAD_TIME).await;
-    let mut settled = Vec::new();
-    for name in names {
-        let (member, status) = await_status(ctx, clusters.of(name), name, |_| true).await?;
-        settled.push((name.clone(), member, status));
-    }
-    Ok(settled)
+    Ok(())
 }
 
 /// Reads the member's key for each request, because a reload can move its REST API.

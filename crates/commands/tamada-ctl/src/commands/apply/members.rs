@@ -80,11 +80,23 @@ pub struct Outcome {
     pub warnings: Vec<String>,
 }
 
+/// Whether the member's status reflects the configuration that is stored `now`. `None` if it cannot confirm that.
+pub async fn has_applied(ctx: &Context, now: &NamedCluster, name: &MemberName) -> Option<bool> {
+    let member = now.cluster.member(name).filter(|member| member.agent.is_some())?;
+    let response = ask(ctx, name, member, &progress_request(now)).await.ok()?;
+    // With causes, it has reloaded and only waits for slots.
+    Some(!matches!(response.progress?, Progress::Applying) || !response.warnings.is_empty())
+}
+
+fn progress_request(now: &NamedCluster) -> ParametersRequest {
+    ParametersRequest { stored: Some(now.config_in_force()), ..ParametersRequest::default() }
+}
+
 /// Waits until each member uses the newest configuration, which `is_new` if this command has just stored it.
 pub async fn await_applied(ctx: &mut Context, named: &NamedCluster, is_new: bool) -> Result<Outcome, Failure> {
     let mut reads = BTreeMap::<_, Vec<_>>::new();
     let check = async |ctx: &mut Context, now: NamedCluster| {
-        let request = ParametersRequest { stored: Some(now.config_in_force()), ..ParametersRequest::default() };
+        let request = progress_request(&now);
         let responses =
             join_all(now.cluster.members.iter().map(|(name, member)| ask(ctx, name, member, &request))).await;
         let (mut outcome, mut waiting) = (Outcome::default(), Vec::new());

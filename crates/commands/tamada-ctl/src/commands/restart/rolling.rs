@@ -23,11 +23,11 @@ use tamada_wire::rest::MemberStatus;
 
 use crate::cli::{ALL, Args, TIMEOUT};
 use crate::commands::operation::left_behind;
-use crate::commands::reload::{RELOAD_TIME, loop_wait};
+use crate::commands::reload::settled;
 use crate::commands::switchover::{self, harm, harm::Check};
 use crate::context::Context;
 use crate::failure::Failure;
-use crate::follower::{self, Follower, Poll};
+use crate::follower::{Follower, Poll};
 use crate::format::Format;
 use crate::members::{self, Columns, NamedCluster};
 use crate::outcome::{describe_call_error, warnings};
@@ -55,7 +55,10 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let named = without_stopped(whole.clone());
     let refused = |reason| Failure::Command(format!("No member was restarted: {reason}"));
     let leader = undisturbed_leader(&named).map_err(refused)?.clone();
-    let before = settled_statuses(ctx, &named).await.map_err(refused)?;
+    // A member that is down is named at once.
+    let running = Vec::from_iter(statuses(ctx, &named).await.map_err(refused)?.into_keys());
+    let settled = settled(ctx, &clusters, &running).await.map_err(reason).map_err(refused)?;
+    let before: Statuses = settled.into_iter().map(|(name, _, status)| (name, status)).collect();
     let mut pending = pending(&before);
     for name in before.keys().filter(|_| args.flag(ALL)) {
         pending.entry(name.clone()).or_default();
@@ -71,7 +74,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     }
     check_streaming(ctx, &named, &leader).await.map_err(refused)?;
     let restarted = Vec::from_iter(pending.keys().cloned());
-    let check = Check::fresh(ctx, &named.cluster, &Vec::from_iter(before.keys().cloned())).await;
+    let check = Check::fresh(ctx, &named.cluster, &running).await;
     check_restarts(ctx, args, &check, &restarted).map_err(refused)?;
     let candidates = switchover::open_race(&named, None);
     if let Some(last @ Step::Switchover) = steps.last_mut()
@@ -202,24 +205,6 @@ fn reason(failure: Failure) -> String {
 
 fn pending(statuses: &Statuses) -> Pending {
     statuses.iter().filter_map(|(name, status)| Some((name.clone(), status.pending_restart.clone()?))).collect()
-}
-
-/// Right after `edit-config`, some members may not have read the change. Unless all of them report the same pending
-/// restart, this waits for their next HA cycle.
-async fn settled_statuses(ctx: &mut Context, named: &NamedCluster) -> Result<Statuses, String> {
-    let first = statuses(ctx, named).await?;
-    let changes: Vec<_> = first.values().map(|status| status.pending_restart.clone()).collect();
-    if changes.iter().all(|change| change.is_some() && *change == changes[0]) {
-        return Ok(first);
-    }
-    ctx.console.print_now("Waiting until every member has read the configuration");
-    for (name, old) in &first {
-        let has_read = |now: &MemberStatus| now.dcs_last_seen != old.dcs_last_seen;
-        let check = |now: &MemberStatus| has_read(now).then_some(()).ok_or_else(|| "has not read the DCS".to_owned());
-        wait_for(ctx, named, name, Duration::from_secs(2 * loop_wait(named) + 10), check).await?;
-    }
-    follower::delay(RELOAD_TIME).await;
-    statuses(ctx, named).await
 }
 
 /// An earlier run may have left a replica that runs but does not stream. The next one would end in the same state.
