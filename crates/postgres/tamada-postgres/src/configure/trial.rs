@@ -8,7 +8,7 @@ use tamada_model::{PostgresConfig, Role, Unverified, units};
 use tamada_process::child;
 
 use super::access::AccessFile;
-use super::converge::PGBACKREST_ITEM;
+use super::converge::{PGBACKREST_ITEM, fingerprint};
 use super::libraries::SEARCH_PATH;
 use super::parameters::{Parameters, configured};
 use super::pending::Step;
@@ -138,6 +138,9 @@ impl Configurator {
 
     /// `None` until the server has reloaded with `config`, and the agent has checked the result.
     pub async fn applied(&self, config: &PostgresConfig) -> Option<Applied> {
+        // A file may have changed since the last HA cycle, for example by `ALTER SYSTEM`.
+        let watched = self.conf.with(|conf| conf.schedule.watched());
+        self.converge_if_needed(self.files.run_quick(move |_| Ok(fingerprint(&watched))).await.ok()?);
         if *self.config.get() != *config || !self.conf.with(|conf| conf.schedule.is_settled()) {
             return None;
         }
