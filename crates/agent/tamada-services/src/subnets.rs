@@ -16,7 +16,7 @@ const INTERVAL: Duration = Duration::from_secs(10);
 /// For a slow DNS server.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// A restarted leader's agent waits for the first lookup while its lease runs.
-pub const FIRST_TIMEOUT: Duration = Duration::from_millis(500);
+const FIRST_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub struct SubnetWatch {
     postgres: Postgres,
@@ -30,9 +30,16 @@ impl SubnetWatch {
         Self { postgres: postgres.clone(), interfaces, thread: ThreadLimit::new(1) }
     }
 
+    /// Finds the subnets before the agent first writes the file, if a rule needs them.
+    pub async fn prepare(&self, checked: &CheckedConfig, cluster: &Cluster) {
+        if is_used(checked) {
+            self.update(checked, Some(cluster), FIRST_TIMEOUT).await;
+        }
+    }
+
     /// No subnet is dropped while the host's own is not found, also after a restart of the agent, so that a DNS outage locks
     /// no client out.
-    pub async fn update(&self, checked: &CheckedConfig, cluster: Option<&Cluster>, timeout: Duration) {
+    async fn update(&self, checked: &CheckedConfig, cluster: Option<&Cluster>, timeout: Duration) {
         let own = checked.postgres.connect_address.0.clone();
         let hosts: Vec<_> = [own].into_iter().chain(cluster.into_iter().flat_map(Cluster::member_hosts)).collect();
         let vips: Vec<_> = checked.vip.addresses.iter().map(|address| address.vip.net()).collect();
@@ -49,6 +56,11 @@ impl SubnetWatch {
             self.postgres.configurator().converge_soon();
         }
     }
+}
+
+fn is_used(checked: &CheckedConfig) -> bool {
+    let lists = checked.postgres.pg_hba.iter().chain(checked.postgres.role_pg_hba.values());
+    lists.flatten().flat_map(|entry| entry.lines()).any(subnets::is_in)
 }
 
 /// `members` are the addresses of each member, this one first. The others count only if its own are on no interface, as
@@ -80,13 +92,12 @@ impl Service for SubnetWatch {
 
     async fn round(&mut self, input: &Input) -> Round {
         self.update(&input.layers.checked, input.report.cluster.as_deref(), TIMEOUT).await;
-        let config = &input.layers.checked.postgres;
-        let is_used = config.pg_hba.iter().flatten().any(|rule| subnets::is_in(rule));
-        let problem = (is_used && self.postgres.hba().subnets().served.is_empty()).then(|| {
+        let checked = &input.layers.checked;
+        let problem = (is_used(checked) && self.postgres.hba().subnets().served.is_empty()).then(|| {
             format!(
                 "pg_hba's address {{subnets}} admits only this host, because {} is in the subnet of no interface; admit \
                  your clients' networks with `tamadactl hba add`",
-                config.connect_address.0
+                checked.postgres.connect_address.0
             )
         });
         Round { problems: Vec::from_iter(problem), next: Next::Within(INTERVAL), ..Round::default() }

@@ -33,7 +33,7 @@ use tamada_services::host::HostSampler;
 use tamada_services::metrics::AgentMetrics;
 use tamada_services::router::MemberRouter;
 use tamada_services::router_reads::RouterReads;
-use tamada_services::subnets::{FIRST_TIMEOUT, SubnetWatch};
+use tamada_services::subnets::SubnetWatch;
 use tamada_services::vip::{self, Vips};
 use tamada_services::watched_hosts::WatchedHosts;
 use tamada_services::{
@@ -162,7 +162,7 @@ async fn prepare(
     postgres.configurator().set_paused(checked.settings.pause);
     postgres.standbys().record_members(&joined.cluster, checked.settings.ttl);
     let subnets = SubnetWatch::new(&postgres, tamada_init::interface_networks);
-    subnets.update(checked, Some(&joined.cluster), FIRST_TIMEOUT).await;
+    subnets.prepare(checked, &joined.cluster).await;
     postgres.configurator().reconfigure(checked.postgres.clone(), false).await;
     postgres.adopt().await;
     Ok(Some(Prepared { joined, postgres, subnets, found_primary }))

@@ -72,7 +72,8 @@ pub(super) const ROWS: &[Row] = table![
     both("postgresql.parameters_replica", Kind::Map),
     /// Overrides of `parameters` on a standby leader.
     both("postgresql.parameters_standby_leader", Kind::Map),
-    /// Lines of pg_hba.conf; the address `{members}` stands for each member. If unset, the file is not changed.
+    /// Lines of pg_hba.conf; the address `{members}` stands for each member, and `{subnets}` for this member's subnets.
+    /// If unset, the file is not changed.
     both("postgresql.pg_hba", Kind::Texts),
     /// Replaces `pg_hba` on a primary.
     both("postgresql.pg_hba_primary", Kind::Texts),
