@@ -63,6 +63,7 @@ pub(super) fn check_reader(policy: &Policy, peer: Peer, headers: &HeaderMap) -> 
         return Err(certificate_required());
     }
     check_password(policy, headers)
+        .map_err(|_| ApiResponse::Unauthorized("with private_api, this route needs the REST API's password"))
 }
 
 /// Like [`check`] for the dashboard, except that a password makes the client certificate unnecessary. A browser would present

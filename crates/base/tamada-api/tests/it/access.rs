@@ -55,7 +55,11 @@ async fn a_private_api_shows_a_stranger_only_health_checks_metrics_and_the_route
     let of_tamada = "why events progress upgrade diagnostics backups?archive=false openapi.yaml";
     let private = of_tamada.split(' ').map(|path| format!("/tamada/{path}"));
     for path in private.chain(["/config", "/cluster", "/history", "/failsafe", "//config/x"].map(String::from)) {
-        assert_eq!(server.call("GET", &path, "").await, "401 no auth header received", "{path}");
+        assert_eq!(
+            server.call("GET", &path, "").await,
+            "401 with private_api, this route needs the REST API's password",
+            "{path}"
+        );
         assert!(!server.call_with("GET", &path, password, "").await.starts_with("401"), "{path}");
     }
     for path in ["/primary", "/patroni", "/liveness", "/readiness", "/metrics", "/tamada/topology", "/tamada/watch"] {
