@@ -61,6 +61,8 @@ pub struct Former {
     pub configuration: Option<Document>,
     /// The rules in the backup's file, for a cluster that had none in its dynamic configuration.
     pub pg_hba: Vec<String>,
+    /// What `{subnets}` stood for in that file.
+    pub subnets: Vec<String>,
     pub roles: [Option<String>; 3],
 }
 
@@ -96,7 +98,7 @@ pub fn restore(file: &Document, initial: &Document, source: &Source, stanza: &st
     if source.is_copy {
         let named: Vec<_> = new_rules.filter(|rule| names_a_network(rule) && !rules.contains(rule)).collect();
         let lines = rules.iter().flat_map(|entry| entry.lines());
-        rules = lines.flat_map(|rule| as_on_the_original(rule, &former.pg_hba)).chain(named).collect();
+        rules = lines.flat_map(|rule| as_on_the_original(rule, &former.subnets)).chain(named).collect();
     }
     if !rules.is_empty() {
         set(&mut configuration, RULES, rules.into());
@@ -111,9 +113,8 @@ fn names_a_network(rule: &str) -> bool {
     rule.starts_with("hostssl all all ") && rule.contains('/')
 }
 
-/// The rules for a copy, whose hosts may be in other subnets than the original's. `file` is the original's
-/// `pg_hba.conf`, which shows what `{subnets}` stood for. What `samenet` stood for is unknown.
-fn as_on_the_original(rule: &str, file: &[String]) -> Vec<String> {
+/// The rules for a copy, whose hosts may be in other subnets than the original's. What `samenet` stood for there is unknown.
+fn as_on_the_original(rule: &str, subnets: &[String]) -> Vec<String> {
     let words: Vec<_> = rule.split_whitespace().take_while(|word| !word.starts_with('#')).collect();
     let Some(address) = words.iter().skip(3).find(|word| [SUBNETS, "samenet"].contains(word)) else {
         return vec![rule.to_owned()];
@@ -122,8 +123,7 @@ fn as_on_the_original(rule: &str, file: &[String]) -> Vec<String> {
     if words.contains(&"reject") {
         networks = BTreeSet::from(["all"]);
     } else if *address == SUBNETS {
-        let expanded = file.iter().filter(|line| line.ends_with(SUBNETS));
-        networks.extend(expanded.filter_map(|line| line.split_whitespace().skip(3).find(|word| word.contains('/'))));
+        networks.extend(subnets.iter().map(String::as_str));
     }
     networks.into_iter().map(|network| rule.replacen(address, network, 1)).collect()
 }
@@ -251,7 +251,8 @@ mod tests {
         initial.extend((!is_copy).then(|| ("backup".to_owned(), json!({"repository": "/new"}))));
         let source = Source::parse(&document(json!({"url": "/new", "copy": is_copy}))).unwrap();
         let (configuration, roles) = (old.as_object().cloned(), roles.map(|name| name.map(str::to_owned)));
-        let former = Former { configuration, pg_hba: vec!["host app app all md5".to_owned()], roles };
+        let former =
+            Former { configuration, pg_hba: vec!["host app app all md5".to_owned()], roles, ..Former::default() };
         let Restored { configuration, roles } = restore(&file, &initial, &source, "old", former);
         (configuration.into(), roles)
     }
@@ -280,14 +281,13 @@ mod tests {
 
     #[test]
     fn a_copy_admits_no_client_that_the_original_refuses() {
-        let file = ["hostssl a b 10.0.0.0/24 md5 # {subnets}", "hostssl a b 10.9.0.0/24 md5"].map(str::to_owned);
         for (rule, networks) in [
             ("hostssl a b {subnets} md5", &["10.0.0.0/24", "127.0.0.1/32", "::1/128"][..]),
             ("hostssl a b samenet md5", &["127.0.0.1/32", "::1/128"]),
             ("hostssl a b samenet reject", &["all"]),
             ("hostssl a b 10.1.0.0/16 md5 # {subnets}", &["10.1.0.0/16"]),
         ] {
-            let rules = as_on_the_original(rule, &file);
+            let rules = as_on_the_original(rule, &["10.0.0.0/24".to_owned()]);
             assert_eq!(rules.iter().map(|rule| rule.split(' ').nth(3).unwrap()).collect::<Vec<_>>(), networks);
         }
     }

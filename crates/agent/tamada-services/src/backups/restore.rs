@@ -11,6 +11,7 @@ use tamada_config::restored::{self, Former, Restored, Source};
 use tamada_config::{Layers, VipConfig, backup_repository, format_errors};
 use tamada_model::{Document, RecoveryTarget, RestorePlan, RestoreRequest, StoppedRecovery, Timeline};
 use tamada_os::clock;
+use tamada_pg_client::hba::subnets;
 use tamada_postgres::{BackedUpSettings, PgBackRest, PgError, PlannedRestore, Postgres, RecordReader};
 use tamada_wire::events::one_line;
 use tamada_wire::stanza::ClusterRecord;
@@ -119,7 +120,8 @@ impl Planner {
         let configure = move |backed_up: BackedUpSettings| {
             let (recorded, roles) = owner.map(|owner| (owner.configuration, owner.roles)).unzip();
             let configuration = recorded.or(backed_up.configuration);
-            let former = Former { configuration, pg_hba: backed_up.pg_hba, roles: roles.unwrap_or_default() };
+            let subnets = subnets::written_in(&backed_up.pg_hba.join("\n")).iter().map(ToString::to_string).collect();
+            let former = Former { configuration, pg_hba: backed_up.pg_hba, subnets, roles: roles.unwrap_or_default() };
             let mut restored =
                 restored::restore(layers.local.document(), &layers.checked.bootstrap_dcs, &source, &stanza, former);
             if stays_plain {

@@ -51,7 +51,7 @@ fn restore(record: &ClusterRecord) {
     for is_copy in [false, true] {
         let source = Source::parse(json!({"url": "/r", "copy": is_copy}).as_object().unwrap()).unwrap();
         let configuration = Some(record.configuration.clone());
-        let former = Former { configuration, pg_hba: Vec::new(), roles: record.roles.clone() };
+        let former = Former { configuration, roles: record.roles.clone(), ..Former::default() };
         let new = restored::restore(SAMPLE.local.document(), &SAMPLE.dynamic, &source, "main", former).configuration;
         assert_eq!(value_at(&new, "pause").or(value_at(&new, "postgresql.parameters.archive_command")), None);
         assert!(!is_copy || restored::is_isolated(&new) && value_at(&new, "backup.repository").is_none());

@@ -60,6 +60,9 @@ mod tests {
         let rules =
             ["127.0.0.1/32", "::1/128", "10.0.0.0/24"].map(|net| format!("hostssl a b {net} md5 # {{subnets}}"));
         assert_eq!(expanded, [&entries[..1], &rules].concat());
-        assert_eq!(written_in(&expanded.join("\n")), ["10.0.0.0/24".parse().unwrap()].into());
+        assert_eq!(
+            written_in(&(expanded.join("\n") + "\nhostssl a b 10.9.0.0/24 md5")),
+            ["10.0.0.0/24".parse().unwrap()].into()
+        );
     }
 }

@@ -44,7 +44,7 @@ fn commit_rows(cluster: &TestCluster) {
     cluster.sql(A, "do $$ begin for n in 1..20 loop insert into t values (n); commit; end loop; end $$").unwrap();
 }
 
-/// b misses the rows, the other hosts fail, and b leads on request.
+/// b misses the rows, the other hosts fail, and a manual failover promotes b.
 fn fail_over_by_hand(cluster: &mut TestCluster) {
     let others = cluster.members.len() - 2;
     cluster.stop(B);
