@@ -72,12 +72,9 @@ struct ParseState {
 type Parsed = Result<Option<Value>, Limit>;
 
 impl ParseState {
-    fn parse_yaml(&mut self, variable: &str, text: &str) -> Parsed {
+    fn parse_yaml(&mut self, text: &str) -> Parsed {
         match yaml::load_within(text, &mut self.budget).map_err(|error| error.problem) {
-            Ok(loaded) => {
-                self.settings.warnings.extend(loaded.deprecation.map(|warning| format!("{variable}: {warning}")));
-                Ok(Some(loaded.value))
-            }
+            Ok(loaded) => Ok(Some(loaded.value)),
             Err(yaml::Problem::Limit(limit)) => Err(limit),
             Err(yaml::Problem::Syntax(_) | yaml::Problem::Invalid(_)) => Ok(None),
         }
@@ -179,7 +176,7 @@ impl Environment {
     fn put(&self, state: &mut ParseState, name: &str, path: &str, syntax: Syntax) {
         let Some((name, text)) = self.value_of(name).filter(|_| state.error.is_none()) else { return };
         let location = Location::Variable { name: Arc::from(name), line: None };
-        match syntax.read(text, |text| state.parse_yaml(name, text)) {
+        match syntax.read(text, |text| state.parse_yaml(text)) {
             Ok(Some(value)) => {
                 path::set(&mut state.settings.document, path, value);
                 state.settings.locations.insert(path.to_owned(), location);

@@ -261,8 +261,7 @@ fn read_document(
             let duplicate = |(path, line): (&String, &usize)| {
                 format!("{}: {}: is ignored because the key is repeated below", location(*line), redact::key(path))
             };
-            let deprecation = loaded.deprecation.map(|warning| format!("{}: {warning}", location(0)));
-            let warnings = loaded.duplicates.iter().take(MAX_DUPLICATES).map(duplicate).chain(deprecation).collect();
+            let warnings = loaded.duplicates.iter().take(MAX_DUPLICATES).map(duplicate).collect();
             let locations = loaded.lines.into_iter().map(|(path, line)| (path, location(line))).collect();
             Ok(Some(Settings { document, locations, warnings }))
         }

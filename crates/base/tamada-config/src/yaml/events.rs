@@ -1,6 +1,4 @@
-//! Parser events and errors in one form for both parser libraries, and the adapter for the YAML 1.2 parser.
-
-use saphyr_parser::{Event as Saphyr, Marker, Parser, ScalarStyle, StrInput, Tag};
+//! The parser's events and errors.
 
 use super::limits::Limit;
 
@@ -60,48 +58,4 @@ pub enum Event {
     /// The end of a sequence or mapping.
     End,
     StreamEnd,
-}
-
-pub trait Events {
-    fn next_event(&mut self) -> Result<(Event, Position), YamlError>;
-}
-
-/// The YAML 1.2 parser.
-pub struct Yaml12<'t>(Parser<'t, StrInput<'t>>);
-
-impl<'t> Yaml12<'t> {
-    pub fn new(text: &'t str) -> Self {
-        Self(Parser::new_from_str(text))
-    }
-}
-
-impl Events for Yaml12<'_> {
-    fn next_event(&mut self) -> Result<(Event, Position), YamlError> {
-        let position = |marker: &Marker| Position { line: marker.line(), column: marker.col() + 1 };
-        let anchor = |id: usize| (id > 0).then(|| id.to_string());
-        loop {
-            let (event, span) = match self.0.next_event() {
-                Some(Ok(event)) => event,
-                // This parser's messages quote the input, which may be a password.
-                Some(Err(error)) => return Err(position(error.marker()).error("syntax error")),
-                None => (Saphyr::StreamEnd, Default::default()),
-            };
-            let event = match event {
-                Saphyr::StreamStart | Saphyr::DocumentEnd | Saphyr::Nothing => continue,
-                Saphyr::StreamEnd => Event::StreamEnd,
-                Saphyr::DocumentStart(_) => Event::DocumentStart,
-                Saphyr::Alias(id) => Event::Alias(id.to_string()),
-                Saphyr::Scalar(text, style, id, tag) => Event::Scalar {
-                    text: text.into_owned(),
-                    plain: style == ScalarStyle::Plain,
-                    anchor: anchor(id),
-                    tag: tag.as_deref().map(|Tag { handle, suffix }| format!("{handle}{suffix}")),
-                },
-                Saphyr::SequenceStart(id, _) => Event::SequenceStart(anchor(id)),
-                Saphyr::MappingStart(id, _) => Event::MappingStart(anchor(id)),
-                Saphyr::SequenceEnd | Saphyr::MappingEnd => Event::End,
-            };
-            return Ok((event, position(&span.start)));
-        }
-    }
 }

@@ -3,7 +3,7 @@
 use std::ffi::CStr;
 use std::mem::MaybeUninit;
 
-use super::events::{Event, Events, Position, Problem, YamlError};
+use super::events::{Event, Position, Problem, YamlError};
 
 pub struct Yaml11<'t> {
     /// A raw pointer from a `Box`, because the parser keeps a pointer to itself.
@@ -61,10 +61,8 @@ impl<'t> Yaml11<'t> {
         };
         position(parser.problem_mark).error(Problem::Syntax(message + &hint))
     }
-}
 
-impl Events for Yaml11<'_> {
-    fn next_event(&mut self) -> Result<(Event, Position), YamlError> {
+    pub fn next_event(&mut self) -> Result<(Event, Position), YamlError> {
         loop {
             let mut raw = MaybeUninit::<libyaml_rs::yaml_event_t>::uninit();
             // SAFETY: the parser is initialized. A successful call initializes the event, which is deleted once, after

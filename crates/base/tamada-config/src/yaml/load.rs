@@ -8,7 +8,7 @@ use std::rc::Rc;
 use serde_json::{Map, Value};
 use tamada_model::document::scalar_text;
 
-use super::events::{CORE_TAG_PREFIX, Event, Events, Position, Problem, Yaml12, YamlError};
+use super::events::{CORE_TAG_PREFIX, Event, Position, Problem, YamlError};
 use super::libyaml::Yaml11;
 use super::limits::{Budget, Limit, MAX_DEPTH, Usage};
 use super::scalar::{self, ScalarType};
@@ -21,8 +21,6 @@ pub struct Loaded {
     pub lines: BTreeMap<String, usize>,
     /// Keys that a mapping has twice, with the line of the occurrence that is ignored.
     pub duplicates: BTreeMap<String, usize>,
-    /// The warning for a text that could only be read as YAML 1.2. The caller adds where the text is from.
-    pub deprecation: Option<String>,
 }
 
 /// The one document in the text; an empty text is `null`.
@@ -39,41 +37,29 @@ pub fn parse(text: &str) -> Result<Value, YamlError> {
 pub fn load_within(text: &str, budget: &mut Budget) -> Result<Loaded, YamlError> {
     budget.add_text(text).map_err(|limit| Position { line: 1, column: 1 }.error(limit))?;
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-    refuse_nul(text)?;
+    refuse_control_characters(text)?;
     let mut loaded = Loaded::default();
-    if let Some(root) = compose(text, &mut loaded, &mut budget.parsed)? {
+    if let Some(root) = compose(text, &mut budget.parsed)? {
         loaded.value = root.expand("", &mut loaded, &mut budget.expanded)?;
     }
     Ok(loaded)
 }
 
-/// The YAML 1.2 parser takes a NUL for the end of the text, and would drop the rest of a damaged file.
-fn refuse_nul(text: &str) -> Result<(), YamlError> {
-    let Some((before, _)) = text.split_once('\0') else { return Ok(()) };
+/// libyaml refuses them too, but gives no line.
+fn refuse_control_characters(text: &str) -> Result<(), YamlError> {
+    let is_refused = |c: char| c.is_control() && !matches!(c, '\t' | '\n' | '\r' | '\u{85}');
+    let Some((before, rest)) = text.find(is_refused).map(|at| text.split_at(at)) else { return Ok(()) };
     let last_line = before.rsplit('\n').next().unwrap_or_default();
     let at = Position { line: before.split('\n').count(), column: last_line.chars().count() + 1 };
-    Err(at.error("found a NUL byte: the file is damaged, or is UTF-16 without a byte order mark"))
-}
-
-/// Parses with libyaml (YAML 1.1). After a syntax error the text is tried as YAML 1.2, which earlier releases of Tamada
-/// read.
-fn compose(text: &str, loaded: &mut Loaded, usage: &mut Usage) -> Result<Option<Rc<Node>>, YamlError> {
-    let before = *usage;
-    let error = match compose_yaml_1_1(text, usage) {
-        Err(error @ YamlError { problem: Problem::Syntax(_), .. }) => error,
-        result => return result,
-    };
-    *usage = before;
-    loaded.deprecation = Some(format!("is read as YAML 1.2, which a later release will refuse; correct {error}"));
-    Composer::new(Yaml12::new(text), usage).document().map_err(|second| match second.problem {
-        Problem::Limit(_) => second,
-        Problem::Syntax(_) | Problem::Invalid(_) => error,
-    })
+    Err(at.error(match rest.starts_with('\0') {
+        true => "found a NUL byte: the file is damaged, or is UTF-16 without a byte order mark",
+        false => "found a control character; remove it, or write it as an escape in double quotes",
+    }))
 }
 
 /// PyYAML reads `{a:[1]}` as `{a: [1]}`, and libyaml refuses it, so the space is added and the text parsed again. Each
 /// attempt counts towards the limits.
-fn compose_yaml_1_1(text: &str, usage: &mut Usage) -> Result<Option<Rc<Node>>, YamlError> {
+fn compose(text: &str, usage: &mut Usage) -> Result<Option<Rc<Node>>, YamlError> {
     let mut text = text.to_owned();
     loop {
         let mut composer = Composer::new(Yaml11::new(&text), usage);
@@ -154,14 +140,14 @@ impl Node {
     }
 }
 
-struct Composer<'u, E> {
-    events: E,
+struct Composer<'a> {
+    events: Yaml11<'a>,
     anchors: HashMap<String, Rc<Node>>,
-    usage: &'u mut Usage,
+    usage: &'a mut Usage,
 }
 
-impl<'u, E: Events> Composer<'u, E> {
-    fn new(events: E, usage: &'u mut Usage) -> Self {
+impl<'a> Composer<'a> {
+    fn new(events: Yaml11<'a>, usage: &'a mut Usage) -> Self {
         Self { events, anchors: HashMap::new(), usage }
     }
 

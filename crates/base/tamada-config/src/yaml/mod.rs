@@ -1,7 +1,7 @@
 //! YAML 1.1, compatible with PyYAML's safe loader and dumper.
 //!
 //! Patroni's configuration files rely on that version: `on` is true, `0644` is an octal number, `<<` merges, and the
-//! last of two equal keys wins. The parser libraries only find the structure; this module resolves the scalars. Values
+//! last of two equal keys wins. libyaml only finds the structure; this module resolves the scalars. Values
 //! that JSON cannot hold (dates, infinite floats, binary) become strings.
 
 mod dump;

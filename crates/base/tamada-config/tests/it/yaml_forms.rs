@@ -3,8 +3,6 @@
 use serde_json::{Value, json};
 use tamada_config::yaml::{parse, read_text};
 
-use crate::fixture::{checked, variables, with};
-
 #[test]
 fn forms_that_pyyaml_reads() {
     let table = [
@@ -28,20 +26,9 @@ fn forms_that_pyyaml_reads() {
 }
 
 #[test]
-fn yaml_1_2_forms_are_still_read() {
-    assert_eq!(parse("a: {listen: :8008}\n"), Ok(json!({"a": {"listen": ":8008"}})));
-    assert_eq!(parse("a: &x.y 1\nb: !!str 2\nc: *x.y\n"), Ok(json!({"a": 1, "b": "2", "c": 1})));
-    assert_eq!(parse("a: 1\t# comment\n\t\nb: 2\n"), Ok(json!({"a": 1, "b": 2})));
-}
-
-#[test]
-fn only_yaml_1_2_gets_a_warning() {
-    let warnings = checked(&with("tags: {a: &x.y 1}\n")).warnings.concat();
-    assert!(warnings.contains("patroni.yml: is read as YAML 1.2") && warnings.contains("line 11,"), "{warnings}");
-    for name in ["PATRONI_CONFIGURATION", "PATRONI_LOG_STATIC_FIELDS"] {
-        let warnings = |text: &str| tamada_config::load(None, variables(&[(name, text)])).unwrap().warnings().concat();
-        assert!(warnings("{a: &x.y 1}").starts_with(&format!("{name}: is read as YAML 1.2")), "{name}");
-        assert_eq!(warnings("{a:[1]}"), "", "{name}");
+fn forms_that_only_yaml_1_2_allows_are_refused_with_their_line() {
+    for text in ["a: 1\nb: {listen: :8008}\n", "a: 1\nb: &x.y 1\n", "a: 1\n\t\nb: 2\n", "a: 1\nb: '\u{7f}'\n"] {
+        assert_eq!(parse(text).map_err(|error| error.line), Err(2), "{text:?}");
     }
 }
 

@@ -49,9 +49,6 @@ pub fn read(path: &Path, file: io::Result<impl Read>, report: &mut Report) -> Re
         Some(_) | None if starts_with_assignment(text) => from_lines(text)?,
         Some(_) | None => from_yaml(text)?,
     };
-    if let Some(warning) = &loaded.deprecation {
-        report.warn(format!("{}: {warning}", path.display()));
-    }
     for (name, line) in &loaded.duplicates {
         let name = tamada_config::printable_key(name);
         report.warn(format!("{name} ({}, line {line}) is ignored, because it is set again below", path.display()));

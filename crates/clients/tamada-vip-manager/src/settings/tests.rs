@@ -291,12 +291,6 @@ fn the_manual_has_every_key() {
 }
 
 #[test]
-fn yaml_1_2_is_read_with_a_warning() {
-    let (settings, messages) = with_minimal("", "trigger-value: &x.y db1\n");
-    assert!(settings.is_some() && messages.starts_with("F: is read as YAML 1.2"), "{messages}");
-}
-
-#[test]
 fn a_long_list_is_not_multiplied_by_the_rest_of_the_file() {
     let (_, messages) = with_minimal("", &format!("vips: [{}]", "{},".repeat(257)));
     assert_eq!(messages, "configuration file F is not valid at line 5: vips has 257 entries; the limit is 256");

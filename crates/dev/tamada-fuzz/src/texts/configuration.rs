@@ -49,9 +49,9 @@ fn any_yaml(bytes: &[u8]) -> bool {
     let Some(value) = yaml::read_text(bytes).ok().and_then(|text| yaml::parse(&text).ok()) else { return false };
     if small_json(&value).is_some() {
         for written in [yaml::dump(&value), yaml::dump_flow(&value)] {
-            match yaml::load(&written).map(|loaded| (loaded.value, loaded.deprecation)) {
+            match yaml::parse(&written) {
                 Err(yaml::YamlError { problem: yaml::Problem::Limit(_), .. }) => {}
-                again => assert_eq!(again, Ok((value.clone(), None)), "written as {written}"),
+                again => assert_eq!(again, Ok(value.clone()), "written as {written}"),
             }
         }
     }
