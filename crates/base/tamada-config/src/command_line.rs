@@ -117,9 +117,9 @@ pub fn parse(program: Program, arguments: Vec<OsString>) -> Result<Action, Usage
     if arguments.iter().any(|argument| argument == "--help" || argument == "-h") {
         return Ok(Action::Help);
     }
-    let matches = match grammar(program).try_get_matches_from(&arguments) {
+    let matches = match grammar(program).try_get_matches_from(arguments) {
         Ok(matches) => matches,
-        Err(error) => return classify(&error).or_else(|error| ignore_extra_arguments(program, &arguments, error)),
+        Err(error) => return classify(&error),
     };
     let file = matches.get_one::<OsString>(FILE).map(PathBuf::from);
     if file.as_ref().is_some_and(|file| file.as_os_str() == "-") {
@@ -150,28 +150,6 @@ pub fn parse(program: Program, arguments: Vec<OsString>) -> Result<Action, Usage
         return Err(UsageError::NeedsMode { option: DSN, mode: GENERATE });
     }
     Ok(Action::Run { config: file })
-}
-
-/// Release 0.1.0 ignores unknown options and further files after a leading `--validate-config` or
-/// `--generate-sample-config`. Such a command keeps working, with a warning.
-fn ignore_extra_arguments(program: Program, arguments: &[OsString], error: UsageError) -> Result<Action, UsageError> {
-    let is_extra = matches!(error, UsageError::UnknownOption(_) | UsageError::ExtraArgument);
-    let Some((mode, rest)) = arguments.split_first().filter(|_| is_extra && program == Program::Agent) else {
-        return Err(error);
-    };
-    let file = rest.iter().find(|argument| !argument.as_encoded_bytes().starts_with(b"-")).map(PathBuf::from);
-    let has = |names: [&str; 2]| rest.iter().any(|argument| names.iter().any(|name| argument == name));
-    let action = match mode.to_str().and_then(|mode| mode.strip_prefix("--")) {
-        Some(VALIDATE) => {
-            let ignores_ports = has(["-i", "--ignore-listen-port"]);
-            let ports = if ignores_ports { ListenPorts::MayBeTaken } else { ListenPorts::MustBeFree };
-            Action::Validate { config: file, ports, print: has(["-p", "--print"]) }
-        }
-        Some(SAMPLE) => Action::GenerateSample { file },
-        Some(_) | None => return Err(error),
-    };
-    eprintln!("WARNING: an argument is ignored: {error}");
-    Ok(action)
 }
 
 /// What `--help` prints. The agent's is also that of `tamada` itself, so it lists all commands.
@@ -282,21 +260,12 @@ mod tests {
     }
 
     #[test]
-    fn extra_arguments_that_the_first_release_ignored_are_still_ignored() {
-        for line in ["--validate-config --verbose a.yml -i", "--validate-config -i a.yml b.yml"] {
-            let expected =
-                Action::Validate { config: Some("a.yml".into()), ports: ListenPorts::MayBeTaken, print: false };
-            assert_eq!(parsed(Program::Agent, line), Ok(expected), "{line}");
-        }
-        let expected = Action::GenerateSample { file: Some("a.yml".into()) };
-        assert_eq!(parsed(Program::Agent, "--generate-sample-config a.yml b.yml"), Ok(expected));
-    }
-
-    #[test]
     fn mistakes_never_start_the_agent() {
         for (line, expected) in [
             ("c.yml --bogus", "unknown option --bogus"),
             ("a.yml b.yml", "only one configuration file"),
+            ("--validate-config --verbose a.yml", "unknown option --verbose"),
+            ("--generate-sample-config a.yml b.yml", "only one configuration file"),
             ("--validate-config --generate-config", "exclude each other"),
             ("c.yml -i", "--ignore-listen-port can be used only with --validate-config"),
             ("c.yml --dsn=port=1", "--dsn can be used only with --generate-config"),
