@@ -33,10 +33,11 @@ struct Rule {
 impl Levels {
     pub fn new(config: &LogConfig) -> Self {
         let mut rules = Vec::new();
-        for (name, level) in &config.loggers {
+        // In reverse, so that one of Patroni's loggers precedes its parent if both name a module.
+        for (name, level) in config.loggers.iter().rev() {
             let parts = match loggers::modules_for(name) {
                 Some(parts) => parts.iter().map(|part| (*part).to_owned()).collect(),
-                None => vec![loggers::current_name(name).to_owned()],
+                None => vec![name.clone()],
             };
             rules.extend(parts.into_iter().map(|part| Rule { part, level: *level }));
         }
@@ -74,11 +75,8 @@ impl Levels {
 }
 
 /// Converts a target to a logger name: `tamada_postgres::job` becomes `tamada_postgres.job`.
-///
-/// A module that has moved keeps its logger name.
 pub fn logger_name(target: &str) -> String {
-    let path = target.replace("::", ".");
-    loggers::MOVED.iter().find_map(|(module, logger)| loggers::replace_parent(&path, module, logger)).unwrap_or(path)
+    target.replace("::", ".")
 }
 
 /// The level of an event. `None` for spans and for TRACE.
@@ -97,7 +95,7 @@ pub fn severity(metadata: &Metadata<'_>) -> Option<LogLevel> {
 }
 
 /// Whether `name` is `part` or a module inside it. `tamada` covers all of Tamada's crates, such as `tamada_postgres`,
-/// and `tamada_dcs` covers those of the DCS, such as `tamada_dcs_consul`.
+/// and `tamada_dcs` covers those of the DCS, such as `tamada_dcs_backends`.
 fn covers(part: &str, name: &str) -> bool {
     let is_crate_prefix = [loggers::PROGRAM, loggers::DCS].contains(&part);
     match name.strip_prefix(part) {
@@ -130,7 +128,8 @@ mod tests {
                 ("patroni.postgresql", Debug),
                 ("patroni.dcs.etcd3", Critical),
                 ("h2", Info),
-                ("tamada.guard", Debug),
+                ("tamada_fence.guard", Debug),
+                ("patroni.postgresql.postmaster", Error),
             ],
         );
         for (target, expected) in [
@@ -145,6 +144,8 @@ mod tests {
             ("tamada_dcs_backends::dns", Warning),
             ("h2::codec", Info),
             ("tamada_fence::guard::supervisor", Debug),
+            ("tamada_pg_client::client", Debug),
+            ("tamada_process::group", Error),
             ("hyper::proto", Warning),
         ] {
             assert_eq!(levels.level_for(target), expected, "{target}");
@@ -158,9 +159,6 @@ mod tests {
             ("patroni.dcs", "tamada_dcs::outage", true),
             ("patroni.dcs", "tamada_dcs_backends::kubernetes::lock", true),
             ("tamada_dcs", "tamada_dcs_backends::http::client", true),
-            ("tamada_dcs.tree", "tamada_dcs::outage", true),
-            ("patroni.dcs", "tamada_dcs::name::duplicates", false),
-            ("tamada.name", "tamada_dcs::name::duplicates", true),
             ("patroni.dcs.etcd", "tamada_dcs_backends::etcd2::client", true),
             ("patroni.dcs.etcd", "tamada_dcs_backends::etcd3::client", true),
             ("patroni.dcs.consul", "tamada_dcs_backends::consul::service", true),
@@ -172,24 +170,6 @@ mod tests {
         ] {
             let level = levels(LogLevel::Info, &[(logger, LogLevel::Debug)]).level_for(target);
             assert_eq!(level == LogLevel::Debug, is_reached, "{logger}, {target}");
-        }
-    }
-
-    #[test]
-    fn a_moved_module_keeps_its_logger_name() {
-        for (target, name) in [
-            ("tamada_dcs_backends::consul", "tamada_dcs_consul"),
-            ("tamada_dcs_backends::embedded::watch", "tamada_dcs.embedded.watch"),
-            ("tamada_dcs_backends::etcd3::client", "tamada_dcs.etcd.client"),
-            ("tamada_dcs_backends::etcd_shared::discovery", "tamada_dcs_http.etcd.discovery"),
-            ("tamada_dcs_backends::lock", "tamada_dcs.lock"),
-            ("tamada_dcs::lock", "tamada_dcs_port.lock"),
-            ("tamada_dcs_lock::known", "tamada_dcs_lock.known"),
-            ("tamada_etcd_server::auth", "tamada_etcd.auth"),
-            ("tamada_fence::watchdog", "tamada.watchdog"),
-            ("tamada_log::writer", "tamada.log.writer"),
-        ] {
-            assert_eq!(logger_name(target), name);
         }
     }
 

@@ -81,7 +81,7 @@ fn the_location_attributes_are_filled() {
     let config = LogConfig { format: "%(name)s %(module)s %(filename)s %(threadName)s".into(), ..config_for(&dir) };
     let test = std::thread::current();
     let name = test.name().expect("tests have names");
-    assert_eq!(written(&config, |_| info!("")), [format!("tamada.log.tests tests tests.rs {name}")]);
+    assert_eq!(written(&config, |_| info!("")), [format!("tamada_log.tests tests tests.rs {name}")]);
 }
 
 #[test]
