@@ -6,9 +6,8 @@ use std::path::{Path, PathBuf};
 
 use tamada_config::{APPLICATION_FILE, Environment};
 
-/// Where `tamada init install` puts the configuration of a member and of a witness, and where the manual of release
-/// 0.1.0 put it.
-const INSTALLED: [&str; 3] = ["/etc/tamada/tamada.yml", "/etc/tamada/witness.yml", "/etc/tamada.yml"];
+/// Where `tamada init install` puts the configuration of a member and of a witness.
+const INSTALLED: [&str; 2] = ["/etc/tamada/tamada.yml", "/etc/tamada/witness.yml"];
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Env {

@@ -5,14 +5,13 @@
 
 use std::time::Duration;
 
-use tamada_dcs::DcsError;
 use tamada_dcs_backends::kubernetes::await_logins;
 use tamada_model::citus::COORDINATOR;
 use tamada_model::{MemberName, shell_word};
 
 use crate::cli::{
-    self, Args, BACKUPS_VERBS, CANCEL, CANDIDATE, CLUSTER, COPY, EFFECTIVE, FLUSH_TARGET, FORCE, Invocation, MEMBER,
-    MEMBERS, NEW, REPO, ROLLING, S3_KEY, TAKE_OVER, TYPE,
+    self, Args, BACKUPS_VERBS, CANCEL, CANDIDATE, CLUSTER, EFFECTIVE, FLUSH_TARGET, Invocation, MEMBER, MEMBERS,
+    ROLLING, TYPE,
 };
 use crate::context::{Context, is_unknown};
 use crate::failure::Failure;
@@ -21,29 +20,17 @@ use crate::formation;
 /// It is short, because `why` and `doctor` go on without the DCS.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Lookup {
-    Exists,
-    Absent,
-    Unreachable,
-    /// The credentials may cover only the configured cluster.
-    Refused,
-}
-
 pub async fn resolve(ctx: &mut Context, Invocation { command, args }: Invocation) -> Result<Invocation, Failure> {
-    if let Some(verb) = command.strip_prefix("backups ")
-        && verb_is_cluster(ctx, &args, verb).await?
-    {
-        return Ok(listing(ctx, "backups", args.with_texts(CLUSTER, vec![verb.to_owned()])));
-    }
     let word = match args.texts(CLUSTER) {
-        [word] if look_up(ctx, &args, word).await == Lookup::Absent => word.clone(),
+        [word] if is_absent(ctx, &args, word).await => word.clone(),
         _ => return Ok(Invocation { command, args }),
     };
     let args = match (command.as_str(), word.as_str()) {
         ("backup" | "backups" | "events" | "history", "list") if !args.flag(CANCEL) && !args.flag(TYPE) => {
             let command = if command == "backup" { "backups" } else { &command };
-            return Ok(listing(ctx, command, args.with_texts(CLUSTER, Vec::new())));
+            // A listing has its own JSON.
+            ctx.console.report.is_json = false;
+            return Ok(Invocation { command: command.to_owned(), args: args.with_texts(CLUSTER, Vec::new()) });
         }
         ("backup", verb) if BACKUPS_VERBS.contains(&verb) => {
             return Err(Failure::Command(format!("No cluster named {verb} was found"))
@@ -54,45 +41,22 @@ pub async fn resolve(ctx: &mut Context, Invocation { command, args }: Invocation
     Ok(Invocation { command, args })
 }
 
-/// A listing has its own JSON.
-fn listing(ctx: &mut Context, command: &str, args: Args) -> Invocation {
-    ctx.console.report.is_json = false;
-    Invocation { command: command.to_owned(), args }
-}
-
-async fn look_up(ctx: &mut Context, args: &Args, scope: &str) -> Lookup {
+/// Whether the DCS says that there is no such cluster. A refusal does not: the credentials may cover only the configured
+/// cluster.
+async fn is_absent(ctx: &mut Context, args: &Args, scope: &str) -> bool {
     // A Citus formation has its keys one level deeper.
     for group in [ctx.group_or_own(args), Some(COORDINATOR.into())] {
         // Opening the DCS may select the file that has the scope.
-        let Ok(dcs) = ctx.dcs(scope, group) else { return Lookup::Refused };
+        let Ok(dcs) = ctx.dcs(scope, group) else { return false };
         if ctx.configured_scope().is_ok_and(|own| own.as_deref() == Some(scope)) {
-            return Lookup::Exists;
+            return false;
         }
         await_logins().await;
-        match dcs.read(LOOKUP_TIMEOUT).await {
-            Ok(cluster) if is_unknown(&cluster) => {}
-            Ok(_) => return Lookup::Exists,
-            Err(DcsError::Unreachable(_)) => return Lookup::Unreachable,
-            Err(DcsError::Refused(_)) => return Lookup::Refused,
+        if !dcs.read(LOOKUP_TIMEOUT).await.is_ok_and(|cluster| is_unknown(&cluster)) {
+            return false;
         }
     }
-    Lookup::Absent
-}
-
-/// In release 0.2.0 the word after `backups` was always a cluster's name, and it still is if that cluster exists.
-async fn verb_is_cluster(ctx: &mut Context, args: &Args, verb: &str) -> Result<bool, Failure> {
-    if [CLUSTER, REPO, S3_KEY, FORCE, CANCEL, TAKE_OVER, COPY, NEW].iter().any(|id| args.flag(id)) {
-        return Ok(false);
-    }
-    Ok(match look_up(ctx, args, verb).await {
-        Lookup::Exists => true,
-        Lookup::Absent | Lookup::Refused => false,
-        Lookup::Unreachable => {
-            let named = ctx.read(verb, ctx.group_or_own(args)).await?;
-            ctx.unknown_cluster_hint = None;
-            !is_unknown(&named.cluster)
-        }
-    })
+    true
 }
 
 async fn as_member(ctx: &mut Context, command: &str, args: Args, word: String) -> Result<Args, Failure> {

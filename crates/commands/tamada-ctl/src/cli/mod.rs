@@ -86,7 +86,6 @@ pub fn parse_for_screen(prog: &str, words: &[String], width: Width) -> Result<In
     let root = overview::for_screen(definition(prog), prog, width);
     let words = without_separator_before_command(&root, words);
     parse_exactly(&root, &words)
-        .or_else(|error| with_verb_as_cluster(&words).and_then(|words| parse_exactly(&root, &words).ok()).ok_or(error))
         .or_else(|error| with_help_as_option(&error, &words).map_or(Err(error), |words| parse_exactly(&root, &words)))
         .map_err(|error| suggest::for_option(error, &root, &words))
         .map_err(|error| suggest::for_mistake(suggest::safely(error, prog), &words))
@@ -170,12 +169,6 @@ fn require_operand(command: &mut Command, args: &mut Args) -> Result<(), clap::E
     Ok(())
 }
 
-/// `backups setup -f yaml` lists the cluster named `setup`, because only the listing has that format.
-fn with_verb_as_cluster(words: &[String]) -> Option<Vec<String>> {
-    let at = words.windows(2).position(|pair| pair[0] == "backups" && BACKUPS_VERBS.contains(&pair[1].as_str()))? + 1;
-    Some([&words[..at], &words[at + 1..], &["--".to_owned(), words[at].clone()]].concat())
-}
-
 /// patronictl accepts `-- list`, but clap does not look for a command after `--`.
 fn without_separator_before_command(root: &Command, words: &[String]) -> Vec<String> {
     let lacks_command = |error: clap::Error| {
@@ -252,8 +245,6 @@ mod tests {
             ("member remove -- demo -a", "member remove CLUSTER_NAME=demo NAME=-a"),
             ("hba add demo --before 1 x", "hba add CLUSTER_NAME=demo LINE=x before=1"),
             ("backups demo -f json", "backups CLUSTER_NAME=demo format=json"),
-            ("backups setup -m a", "backups CLUSTER_NAME=setup member=a"),
-            ("backups verify -f yaml", "backups CLUSTER_NAME=verify format=yaml"),
             ("backups verify -f json", "backups verify report=json"),
             ("backups -f json verify", "backups CLUSTER_NAME=verify format=json"),
             ("backups verify verify", "backups verify CLUSTER_NAME=verify"),

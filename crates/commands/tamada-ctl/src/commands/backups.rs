@@ -66,18 +66,9 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         }
         super::backup::summary(&tasks).into_iter().for_each(|line| ctx.console.print(line));
     }
-    let mut result = Ok(());
-    for (repo, other) in &catalog.others {
-        let Err(why) = other else { continue };
-        let message = format!("Cannot read repo{repo}: {why}");
-        // Scripts written for 0.3.0 get the exit code of the first repository.
-        if *repo == 1 || ctx.needs_every_check() {
-            result = Err(Failure::Command(message));
-        } else {
-            ctx.console.warn(message);
-        }
-    }
-    result
+    let unread = catalog.others.iter().filter_map(|(repo, other)| Some((repo, other.as_ref().err()?)));
+    let failures = Vec::from_iter(unread.map(|(repo, why)| format!("Cannot read repo{repo}: {why}")));
+    if failures.is_empty() { Ok(()) } else { Err(Failure::Command(failures.join("\n"))) }
 }
 
 /// Asks the named member, or else the leader or the local member first. The failure has each distinct reason once.

@@ -53,9 +53,9 @@ fn a_cancelled_first_backup_still_creates_the_stanza_and_a_joined_one_is_new() {
         assert!(hosts.succeeds(0, "tamadactl backup --cancel").contains("still creates"));
         hosts.succeeds(0, &format!("chmod 700 {shared}"));
         wait("only the stanza exists", || {
-            hosts.run(0, "tamadactl backups verify -f json").ok().filter(|json| !json.contains("request"))
+            hosts.run(0, "tamadactl backups -f json -- verify").ok().filter(|json| !json.contains("request"))
         });
-        assert!(hosts.succeeds(0, "tamadactl backups verify").contains("has no backup"));
+        assert!(hosts.succeeds(0, "tamadactl backups").contains("has no backup"));
         hosts.succeeds(0, "tamadactl backup verify");
 
         // The first request for the same repository under another name fails, and waits for its retry.
