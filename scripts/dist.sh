@@ -58,7 +58,6 @@ stage_common() { # DIR
   sed 's|](docs/|](manual/|g' CHANGELOG.md >"$doc/CHANGELOG.md"
   LICENSES_TARGET=$triple scripts/licenses.sh | gzip -9n >"$doc/THIRD-PARTY-LICENSES.gz"
   cp -r --no-preserve=mode docs "$doc/manual"
-  scripts/moved-pages.sh pointers "$doc/manual"
 }
 
 # A link goes when the package is removed.

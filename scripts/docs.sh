@@ -7,8 +7,6 @@ find_cargo
 
 PATH=$PATH:$cache/mdbook/bin
 have mdbook || cargo install --locked --debug --version 0.5.2 --root "$cache/mdbook" mdbook
-MDBOOK_OUTPUT__HTML__REDIRECT=$(scripts/moved-pages.sh redirects)
-export MDBOOK_OUTPUT__HTML__REDIRECT
 mdbook build
 # mdBook writes README.md as index.html, but does not change the links to it.
 find target/book -name '*.html' -exec sed -i 's/README\.html/index.html/g; s/SUMMARY\.html[^"]*"/toc.html"/g' {} +

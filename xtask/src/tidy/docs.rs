@@ -1,12 +1,11 @@
 //! Checks the documentation: crate headers, links and their anchors, the book's table of contents, the form of
-//! warnings, the source paths in the architecture page, and the pages that messages and earlier releases cite.
+//! warnings, the source paths in the architecture page, and the pages that messages cite.
 
 use super::tree::Tree;
 use super::{ARCHITECTURE, Violation};
 
 pub const SUMMARY: &str = "docs/SUMMARY.md";
 const INSTALLED: &str = "/usr/share/doc/tamada/manual/";
-const RELEASED: &str = "docs/released.txt";
 pub const WARNING: &str = "> [!CAUTION]";
 const MIN_HEADER_WORDS: usize = 5;
 
@@ -18,7 +17,6 @@ pub fn check(tree: &Tree) -> Vec<Violation> {
         warnings(tree),
         source_paths(tree),
         cited_pages(tree),
-        released_pages(tree),
     ]
     .concat()
 }
@@ -99,19 +97,6 @@ pub fn resolve(from: &str, target: &str) -> String {
         }
     }
     parts.join("/")
-}
-
-/// Each page and heading that a release has installed or cites must still lead to its text.
-fn released_pages(tree: &Tree) -> Vec<Violation> {
-    let Some(table) = tree.text(RELEASED) else { return vec![Violation::about(RELEASED, "does not exist")] };
-    let mut violations = Vec::new();
-    for (number, row) in (1..).zip(table.lines()).filter(|(_, row)| !row.is_empty() && !row.starts_with('#')) {
-        let target = row.split_once(" -> ").map_or(row, |(_, target)| target);
-        let (page, anchor) = target.split_once('#').unwrap_or((target, ""));
-        let fault = missing(tree, &resolve(RELEASED, page), anchor);
-        violations.extend(fault.map(|fault| Violation::at(RELEASED, number, format!("{fault}; name the new place"))));
-    }
-    violations
 }
 
 /// mdBook leaves out a page that the summary does not list.
@@ -199,16 +184,6 @@ mod tests {
     fn every_page_is_in_the_summary() {
         let files = [(SUMMARY, "- [A](./start/a.md)"), ("docs/start/a.md", ""), ("docs/b.md", ""), ("README.md", "")];
         assert_eq!(violations(unlisted_pages, &files), ["docs/b.md: is not listed in docs/SUMMARY.md"]);
-    }
-
-    #[test]
-    fn what_a_release_cites_leads_to_a_page_and_heading() {
-        let found = |table: &str| violations(released_pages, &[(RELEASED, table), ("docs/a.md", "# A\n## Set up\n")]);
-        assert_eq!(found("# Comment\n\na.md\nb.md -> a.md\nb.md#Set it up -> a.md#set-up\n"), [""; 0]);
-        assert_eq!(found("b.md"), ["docs/released.txt:1: docs/b.md does not exist; name the new place"]);
-        assert_eq!(found("a.md -> b.md").len(), 1);
-        assert_eq!(found("a.md#Set it up -> a.md#set-it-up").len(), 1);
-        assert_eq!(violations(released_pages, &[]), ["docs/released.txt: does not exist"]);
     }
 
     #[test]
