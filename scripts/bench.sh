@@ -4,7 +4,7 @@
 # Without arguments it measures and rewrites the tables of docs/reference/benchmarks.md, docs/operate/performance.md and the
 # README. Arguments go to the benchmark, which then leaves the manual alone unless they include `--publish docs`:
 #
-#   scripts/bench.sh --scenario dcs --dcs consul --runs 3
+#   scripts/bench.sh --scenario primary-hangs --system tamada
 #
 # TAMADA names a binary to use instead of building one, and VIP_MANAGER the peer's.
 set -euo pipefail
@@ -22,7 +22,6 @@ if [ "$(id -u)" != 0 ]; then
   exit
 fi
 
-start_installing_dcs_servers
 find_postgres_majors
 if [ -z "${TAMADA_TEST_NEW_PGBACKREST_BIN:-}" ]; then find_new_pgbackrest; fi
 find_new_pgbouncer
@@ -45,13 +44,10 @@ if [ -z "${TAMADA:-}" ]; then
   cargo build --release --locked -p tamada
   TAMADA=${CARGO_TARGET_DIR:-target}/release/tamada
 fi
-wait "$dcs_installation"
 
 programs=(--tamada "$TAMADA" --patroni "$peers/bin/patroni" --vip-manager "$VIP_MANAGER" --pg-bin "$(pg_bin)")
 programs+=(--pgbackrest "$TAMADA_TEST_NEW_PGBACKREST_BIN/pgbackrest")
 programs+=(--driver-dir "$drivers" --new-pgbouncer "$TAMADA_TEST_NEW_PGBOUNCER_BIN/pgbouncer")
-if [ -n "${TAMADA_TEST_CONSUL_BIN:-}" ]; then programs+=(--consul "$TAMADA_TEST_CONSUL_BIN/consul"); fi
-if [ -n "${TAMADA_TEST_KUBERNETES_BIN:-}" ]; then programs+=(--kubernetes "$TAMADA_TEST_KUBERNETES_BIN"); fi
 if [ -n "${TAMADA_TEST_MAJORS:-}" ]; then programs+=(--majors "$TAMADA_TEST_MAJORS"); fi
 if [ $# = 0 ]; then set -- --publish docs; fi
 output=${CARGO_TARGET_DIR:-target}/bench/$(date +%Y%m%d-%H%M%S)

@@ -17,7 +17,7 @@
 #   patch     GNU patch, for the mutants
 #   pip       Python's installer, which fetches Patroni for one test
 #   drivers   a Java compiler, and a Python that can install drivers and Patroni
-#   bench     the same, wrk and Node.js
+#   bench     the same, and Node.js
 #   more-drivers  PHP with PDO, ActiveRecord and Node.js, for the slow tests
 #   packaging   readelf, rpmbuild and jq, for `make dist`
 #   containers  debootstrap, systemd-nspawn, lintian, rpmlint, SSH, venv and Podman, for `make package-test`
@@ -104,7 +104,6 @@ need() {
       need pip
       ;;
     bench)
-      want wrk wrk
       want node nodejs
       want npm npm
       need drivers

@@ -1,7 +1,7 @@
-"""Measures failovers, resources and client routing, under Tamada and under its peers. Run it as root.
+"""Measures failovers, upgrades and client routing, under Tamada and under its peers. Run it as root.
 
-The exit code is 0 if every job ran to its end, whether or not the targets were met. Only the scenarios drivers,
-real-size and endurance also fail if one of their conditions does not hold.
+The exit code is 0 if every job ran to its end, whether or not the targets were met. Only the scenarios drivers
+and real-size also fail if one of their conditions does not hold.
 """
 
 import argparse
@@ -10,7 +10,6 @@ import importlib.util
 import math
 import os
 import pwd
-import resource
 import shutil
 import signal
 import subprocess
@@ -22,7 +21,6 @@ if importlib.util.find_spec("psycopg") is None:
     sys.exit(f"psycopg 3 is missing; install it with: {sys.executable} -m pip install 'psycopg[binary]'")
 
 from . import driver_cases, plan
-from .dcs import Dcs
 from .driver_cases import Driver, Event, Route, Trial
 from .model import BenchError, Settings, System
 from .network import PATH
@@ -31,8 +29,6 @@ from .runner import Runner
 from .scenarios import headline
 from .scenarios.real_size import needed_gib
 
-# A proxy needs two descriptors for each connection. The router reserves almost this many for the agent and for pipes.
-SPARE_DESCRIPTORS = 1200
 PUBLISHED_RUNS = 3
 
 
@@ -42,19 +38,10 @@ def positive(text: str) -> int:
     return int(text)
 
 
-def at_least(minimum: float, text: str) -> float:
-    if not minimum <= float(text) < math.inf:
-        raise argparse.ArgumentTypeError(f"{text} is not a number from {minimum}")
-    return float(text)
-
-
 def size_gib(text: str) -> float:
-    return at_least(0.1, text)
-
-
-def rounds(text: str) -> int:
-    at_least(10, text)
-    return int(text)
+    if not 0.1 <= float(text) < math.inf:
+        raise argparse.ArgumentTypeError(f"{text} is not a number from 0.1")
+    return float(text)
 
 
 def absolute(text: str) -> Path:
@@ -66,22 +53,15 @@ def parser() -> argparse.ArgumentParser:
     add = result.add_argument
     add("--output", type=absolute, required=True, metavar="DIR", help="a new directory for the results and logs")
     add("--tamada", type=absolute, metavar="FILE", help="Tamada's binary")
-    add("--baseline", type=absolute, metavar="FILE", help="an earlier binary of Tamada, for headline and idle-agent")
+    add("--baseline", type=absolute, metavar="FILE", help="an earlier binary of Tamada, for headline")
     add("--patroni", type=absolute, metavar="FILE", help="Patroni's program")
     add("--vip-manager", type=absolute, metavar="FILE", help="vip-manager's binary")
-    add("--consul", type=absolute, metavar="FILE", help="Consul's binary")
-    add("--kubernetes", type=absolute, metavar="DIR", help="the directory of kube-apiserver and kubectl")
     add("--publish", type=absolute, metavar="DIR", help="the manual, in which the measured figures are replaced")
     add("--resume", type=absolute, metavar="DIR", help="an earlier run's results; its finished jobs are not repeated")
-    add("--dcs", action="append", choices=[dcs.value for dcs in Dcs], help="for the scenario dcs (default: all)")
-    add("--load-minutes", type=positive, default=15, help="of false-failovers and saturated (default: %(default)s)")
-    add("--alarm-minutes", type=positive, default=20, help="of each part of false-alarms (default: %(default)s)")
-    add("--outage-seconds", type=positive, default=600, help="of dcs-outage (default: %(default)s)")
     add("--scenario", action="append", choices=plan.SCENARIOS, help="may be repeated (default: all, or the published)")
     add("--system", choices=[system.value for system in System], help="default: both")
     add("--runs", type=positive, default=PUBLISHED_RUNS, help="repetitions (default: %(default)s)")
     add("--failovers", type=positive, default=20, help="with fast_failover (default: %(default)s)")
-    add("--switchovers", type=positive, default=20, help="switchovers through PgBouncer (default: %(default)s)")
     add(
         "--seconds",
         type=positive,
@@ -89,9 +69,7 @@ def parser() -> argparse.ArgumentParser:
         help="of pgbench -S per run, and of an idle period (default: %(default)s)",
     )
     add("--copy-mib", type=positive, default=512, help="size of each COPY (default: %(default)s)")
-    add("--connections", type=positive, default=10_000, help="idle connections (default: %(default)s)")
     add("--size-gib", type=size_gib, default=10, help="of the database in real-size (default: %(default)s)")
-    add("--rounds", type=rounds, default=500, help="switchovers and failovers of endurance (default: %(default)s)")
     add("--pg-bin", type=absolute, default="/usr/lib/postgresql/15/bin", metavar="DIR", help="default: %(default)s")
     add("--majors", type=absolute, metavar="DIR", help="has 15/bin and 18/bin, for the scenarios with an upgrade")
     add("--pgbackrest", type=absolute, metavar="FILE", help="a pgBackRest that knows PostgreSQL 18, for real-size")
@@ -133,7 +111,7 @@ def selected_trials(options: argparse.Namespace) -> list[Trial]:
     )
 
 
-def versions(settings: Settings, scenarios: list[str], dcses: list[Dcs], trials: list[Trial]) -> dict[str, str]:
+def versions(settings: Settings, scenarios: list[str], trials: list[Trial]) -> dict[str, str]:
     """The version of each program that the run needs. Exits if one is missing."""
     needed: dict[str, str | Path | None] = {"etcd": "etcd", "postgres": settings.pg_bin / "postgres"}
     if "headline" in scenarios:
@@ -144,8 +122,6 @@ def versions(settings: Settings, scenarios: list[str], dcses: list[Dcs], trials:
         needed["new-pgbouncer"] = settings.new_pgbouncer
     if any(trial.event is Event.MAJOR_UPGRADE for trial in trials):
         needed["majors"] = settings.majors and settings.majors / "18/bin/postgres"
-    if "pgbouncer" in scenarios:
-        needed["pgbouncer"] = "pgbouncer"
     if "major-upgrade" in scenarios:
         needed["pgbouncer"] = "pgbouncer"
     if "real-size" in scenarios:
@@ -158,16 +134,12 @@ def versions(settings: Settings, scenarios: list[str], dcses: list[Dcs], trials:
         needed["baseline"] = settings.baseline
     if System.PEER in settings.systems:
         needed["patroni"] = settings.patroni
-        if not set(scenarios).isdisjoint([*plan.ROUTING, "fast-failover", "drivers", "headline"]):
+        if not set(scenarios).isdisjoint(["throughput", "drivers", "headline"]):
             needed |= {"vip-manager": settings.vip_manager, "haproxy": "haproxy"}
-    if "dcs" in scenarios and Dcs.CONSUL in dcses:
-        needed["consul"] = settings.consul
-    if "dcs" in scenarios and Dcs.KUBERNETES in dcses:
-        needed["kubernetes"] = settings.kubernetes and settings.kubernetes / "kube-apiserver"
     found = {}
     for name, program in needed.items():
         if program is None:
-            sys.exit(f"--{name} is missing; give it, or leave out what needs it with --system, --scenario or --dcs")
+            sys.exit(f"--{name} is missing; give it, or leave out what needs it with --system or --scenario")
         if (path := shutil.which(program, path=PATH)) is None:
             sys.exit(f"{program} not found or not executable")
         option = {"haproxy": "-v", "pgbackrest": "version"}.get(name, "--version")
@@ -176,14 +148,6 @@ def versions(settings: Settings, scenarios: list[str], dcses: list[Dcs], trials:
             # Builds between two releases have the same version.
             found[name] += f" (SHA-256 {hashlib.sha256(Path(path).read_bytes()).hexdigest()[:12]})"
     return found
-
-
-def possible_connections(wanted: int) -> int:
-    _, limit = resource.getrlimit(resource.RLIMIT_NOFILE)
-    possible = min(wanted, (limit - SPARE_DESCRIPTORS) // 2)
-    if possible < wanted:
-        print(f"the hard limit of {limit} open files allows {possible} of {wanted} idle connections", file=sys.stderr)
-    return possible
 
 
 def main() -> int:
@@ -197,15 +161,12 @@ def main() -> int:
         sys.exit(f"the manual has tables only of {', '.join(plan.PUBLISHED)}; leave out --publish")
     check_machine(options, scenarios)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    dcses = [Dcs(name) for name in options.dcs or Dcs]
     trials = selected_trials(options) if "drivers" in scenarios else []
     settings = Settings(
         tamada=options.tamada,
         baseline=options.baseline,
         patroni=options.patroni,
         vip_manager=options.vip_manager,
-        consul=options.consul,
-        kubernetes=options.kubernetes,
         pg_bin=options.pg_bin,
         majors=options.majors,
         pgbackrest=options.pgbackrest,
@@ -214,23 +175,15 @@ def main() -> int:
         user=options.user,
         systems=(System(options.system),) if options.system else tuple(System),
         runs=options.runs,
-        switchovers=options.switchovers,
         failovers=options.failovers,
         seconds=options.seconds,
-        load_minutes=options.load_minutes,
-        alarm_minutes=options.alarm_minutes,
-        outage_seconds=options.outage_seconds,
         copy_mib=options.copy_mib,
         size_gib=options.size_gib,
-        rounds=options.rounds,
-        connections=possible_connections(options.connections) if "idle" in scenarios else options.connections,
     )
-    stages = plan.stages(
-        scenarios, settings.systems, dcses, trials, has_baseline=bool(settings.baseline), runs=settings.runs
-    )
+    stages = plan.stages(scenarios, settings.systems, trials, has_baseline=bool(settings.baseline), runs=settings.runs)
     if not stages:
         sys.exit("nothing is selected: the scenario has no peer, or the event no such route")
-    results = Results(options.output, settings, versions(settings, scenarios, dcses, trials))
+    results = Results(options.output, settings, versions(settings, scenarios, trials))
     if options.resume:
         results.resume(options.resume, [job.name for stage in stages for job in stage])
     with tempfile.TemporaryDirectory(prefix="tamada-bench-", dir=options.work) as work:

@@ -6,7 +6,6 @@ import struct
 import threading
 import time
 from collections.abc import Iterator
-from itertools import pairwise
 from typing import Self
 
 from .model import BenchError
@@ -63,12 +62,6 @@ class VipMonitor:
 
     def first_arrival(self) -> float | None:
         return next((moment for moment, holders in self._history if holders), None)
-
-    def seconds_on_several_hosts(self) -> float:
-        return sum(end - start for (start, holders), (end, _) in pairwise(self._history) if len(holders) > 1)
-
-    def seconds_on_no_host(self) -> float:
-        return sum(end - start for (start, holders), (end, _) in pairwise(self._history) if not holders)
 
     def _run(self) -> None:
         while not self._stop.is_set():

@@ -18,8 +18,6 @@ from .waiting import wait_for
 # A connection to a silent host fails after about a second, whether or not data is in flight.
 OPTIONS = "target_session_attrs=read-write tcp_user_timeout=1000 keepalives_idle=1 keepalives_interval=1"
 CONNECT_TIMEOUT = 2.0
-# Linux repeats a lost SYN after a second. A client with this timeout for the TCP handshake tries again sooner.
-SHORT_HANDSHAKE_TIMEOUT = 0.1
 RESPONSE_TIMEOUT = 2.0
 COMMIT_INTERVAL = 0.004
 RETRY_INTERVAL = 0.01
@@ -31,19 +29,10 @@ _numbers = count()
 class Writer:
     """Writes from the start of the `with` block, which waits for a first commit, to its end."""
 
-    def __init__(
-        self,
-        host: Host,
-        address: str,
-        port: int,
-        handshake_timeout: float = CONNECT_TIMEOUT,
-        interval: float = COMMIT_INTERVAL,
-        login: str = "",
-    ) -> None:
+    def __init__(self, host: Host, address: str, port: int, interval: float = COMMIT_INTERVAL, login: str = "") -> None:
         self._host = host
         self._addresses = address.split(",")
         self._port = port
-        self._handshake_timeout = handshake_timeout
         self._interval = interval
         self._login = login
         self._commits: list[float] = []
@@ -84,10 +73,6 @@ class Writer:
         spans = zip(self._commits, self._commits[2:], strict=False)
         return max(later - earlier for earlier, later in spans if later >= since)
 
-    def commits_around(self, moment: float) -> tuple[float, float]:
-        """The times of the last commit before `moment` and of the next one."""
-        return next((earlier, later) for earlier, later in pairwise(self._commits) if later >= moment)
-
     def lost_commits(self, cluster: Cluster, primary: Member | None = None) -> int:
         """The acknowledged rows that the primary does not have."""
         present = cluster.sql(primary or cluster.wait_for_primary(), "select number from probe")
@@ -113,7 +98,7 @@ class Writer:
 
     def _connect(self, connection: PGconn) -> bool:
         deadline = time.monotonic() + CONNECT_TIMEOUT
-        timeout, reads = self._handshake_timeout, False
+        timeout, reads = CONNECT_TIMEOUT, False
         while connection.status != pq.ConnStatus.BAD:
             sockets = [connection.socket]
             if not any(select.select(sockets if reads else [], [] if reads else sockets, [], timeout)):

@@ -6,8 +6,7 @@ from dataclasses import asdict, dataclass
 from functools import partial
 from pathlib import Path
 
-from . import dcs as servers
-from .dcs import ETCD_PORT, Dcs
+from .dcs import ETCD_PORT, start_etcd
 from .job import Environment
 from .model import BenchError, System
 from .network import INTERFACE, VIP, Command, Host, Process, as_user
@@ -28,10 +27,8 @@ class Timing:
     retry_timeout: float
 
 
-DEFAULT_TIMING = Timing(ttl=30, loop_wait=10, retry_timeout=10)
-# The lowest values that Patroni accepts. Both systems use them, unless a scenario waits for the lock to expire.
+# The lowest values that Patroni accepts.
 COMMON_TIMING = Timing(ttl=20, loop_wait=1, retry_timeout=3)
-SHORT_TIMING = Timing(ttl=5, loop_wait=1, retry_timeout=2)
 
 
 @dataclass
@@ -52,46 +49,34 @@ class Member:
 
 
 class Cluster:
-    def __init__(
-        self, env: Environment, system: System, timing: Timing = COMMON_TIMING, size: int = 3, dcs: Dcs = Dcs.ETCD3
-    ) -> None:
+    def __init__(self, env: Environment, system: System, timing: Timing = COMMON_TIMING, size: int = 3) -> None:
         self.env = env
         self.system = system
         self.timing = timing
         self.members = [Member(env.network.add_host(f"n{number + 1}")) for number in range(size)]
-        self.dcs = dcs
         self.dcs_host = env.network.add_host("dcs")
         self.app = env.network.add_host("app")
         self._has_vip = False
         self._is_synchronous = False
 
     def start(
-        self,
-        *,
-        vip: bool = False,
-        sections: Mapping[str, object] | None = None,
-        port: int = POSTGRES_PORT,
-        dynamic: Mapping[str, object] | None = None,
-        parameters: Mapping[str, object] | None = None,
-        initdb: Sequence[object] = (),
+        self, *, vip: bool = False, dynamic: Mapping[str, object] | None = None, initdb: Sequence[object] = ()
     ) -> None:
-        """Bootstraps the cluster. `sections` are added to each member's file; `port` is the one that it publishes."""
+        """Bootstraps the cluster on one node of etcd."""
         self._has_vip = vip
         self._is_synchronous = (dynamic or {}).get("synchronous_mode", "off") != "off"
-        self.start_dcs()
-        postgresql = {"use_pg_rewind": True, "parameters": {"wal_keep_size": "128MB", **(parameters or {})}}
+        start_etcd(self.env, self.dcs_host)
+        postgresql = {"use_pg_rewind": True, "parameters": {"wal_keep_size": "128MB"}}
         bootstrap = {
             "dcs": {**asdict(self.timing), "postgresql": postgresql, **(dynamic or {})},
             "initdb": [{"encoding": "UTF8"}, "data-checksums", *initdb],
         }
         for member in self.members:
-            configuration = self._configuration(member.host, port) | {"bootstrap": bootstrap, **(sections or {})}
+            configuration = self._configuration(member.host) | {"bootstrap": bootstrap}
             self.env.write_yaml(f"{member.host.name}.yml", configuration)
             self.start_member(member)
-            # The embedded store starts only with all its voters.
-            if self.dcs is not Dcs.EMBEDDED:
-                self.wait_for_primary()
-                wait_for(f"{member.host.name} runs", partial(self._is_running, member))
+            self.wait_for_primary()
+            wait_for(f"{member.host.name} runs", partial(self._is_running, member))
         self.sql(self.wait_until_healthy(), "create table probe (number bigint)")
 
     def _is_running(self, member: Member) -> bool:
@@ -99,9 +84,6 @@ class Cluster:
 
     def is_synchronous_standby(self, member: Member) -> bool:
         return any(self.get(member, path)[0] == 200 for path in ("/synchronous", "/quorum"))
-
-    def start_dcs(self) -> None:
-        servers.start(self.dcs, self.env, self.dcs_host, SCOPE, [member.host for member in self.members])
 
     def start_member(self, member: Member) -> None:
         """Starts the agent and the peer's vip-manager, unless they are running."""
@@ -116,9 +98,8 @@ class Cluster:
         if self._has_vip and not is_tamada and (member.vip_manager is None or member.vip_manager.poll() is not None):
             member.vip_manager = host.spawn("vip-manager", self.vip_manager(host))
 
-    def dcs_sections(self, own: Host | None = None) -> dict[str, object]:
-        hosts = [member.host for member in self.members]
-        return {"scope": SCOPE, self.dcs: servers.section(self.dcs, self.dcs_host, hosts, own)}
+    def dcs_sections(self) -> dict[str, object]:
+        return {"scope": SCOPE, "etcd3": {"hosts": f"{self.dcs_host.address}:{ETCD_PORT}"}}
 
     def client_file(self, name: str, sections: Mapping[str, object]) -> Path:
         """Writes the configuration of a program that reads the DCS and is no member."""
@@ -128,14 +109,14 @@ class Cluster:
         """All members, as a list of hosts for libpq."""
         return ",".join(member.host.address for member in self.members)
 
-    def _configuration(self, host: Host, port: int) -> dict[str, object]:
+    def _configuration(self, host: Host) -> dict[str, object]:
         directory = self.env.network.directory
-        configuration = self.dcs_sections(host) | {
+        configuration = self.dcs_sections() | {
             "name": host.name,
             "restapi": {"listen": f"0.0.0.0:{REST_PORT}", "connect_address": f"{host.address}:{REST_PORT}"},
             "postgresql": {
                 "listen": f"0.0.0.0:{POSTGRES_PORT}",
-                "connect_address": f"{host.address}:{port}",
+                "connect_address": f"{host.address}:{POSTGRES_PORT}",
                 "data_dir": str(directory / host.name),
                 "bin_dir": str(self.env.settings.pg_bin),
                 "pgpass": str(directory / f"{host.name}.pgpass"),

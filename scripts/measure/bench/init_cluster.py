@@ -3,20 +3,18 @@
 import json
 import shutil
 import ssl
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from enum import Enum, auto
 from pathlib import Path
 
 from .cluster import (
     COMMON_TIMING,
-    POSTGRES_PORT,
     REST_PORT,
     SCOPE,
     Cluster,
     Member,
     Timing,
 )
-from .dcs import Dcs
 from .disks import Disk
 from .job import Environment
 from .model import BenchError, System
@@ -34,7 +32,6 @@ class OnDisk(Enum):
     NOTHING = auto()
     DATA = auto()
     WAL = auto()
-    DATA_AND_STORE = auto()
 
 
 def _as_yaml(sections: Mapping[str, object]) -> str:
@@ -55,9 +52,8 @@ class InitCluster(Cluster):
     def __init__(
         self, env: Environment, system: System, on_disk: OnDisk = OnDisk.NOTHING, *, has_witness: bool = False
     ) -> None:
-        is_tamada = system is System.TAMADA
-        timing, dcs = (INIT_TIMING, Dcs.EMBEDDED) if is_tamada else (COMMON_TIMING, Dcs.ETCD3)
-        super().__init__(env, system, timing, size=2 if has_witness else 3, dcs=dcs)
+        timing = INIT_TIMING if system is System.TAMADA else COMMON_TIMING
+        super().__init__(env, system, timing, size=2 if has_witness else 3)
         self._has_witness = has_witness
         self._on_disk = on_disk
         self._tls: ssl.SSLContext | None = None
@@ -74,33 +70,23 @@ class InitCluster(Cluster):
     def _disk(self, host: Host) -> Path:
         return self.env.network.directory / f"{host.name}-disk"
 
-    def _directory(self, host: Host, name: str, *on_disk_if: OnDisk) -> Path:
-        return (self._disk(host) if self._on_disk in on_disk_if else self.home(host)) / name
-
     def data_dir(self, host: Host) -> Path:
-        return self._directory(host, "data", OnDisk.DATA, OnDisk.DATA_AND_STORE)
+        return (self._disk(host) if self._on_disk is OnDisk.DATA else self.home(host)) / "data"
 
     def store_dir(self, host: Host) -> Path:
-        return self._directory(host, "raft", OnDisk.DATA_AND_STORE)
+        return self.home(host) / "raft"
 
     def _wal_options(self, host: Host) -> list[dict[str, str]]:
         return [{"waldir": str(self._disk(host) / "wal")}] if self._on_disk is OnDisk.WAL else []
 
-    def bootstrap(
-        self,
-        synchronous_mode: str = "quorum",
-        sections: Mapping[str, object] | None = None,
-        flags: Sequence[str] = (),
-        edits: Mapping[str, str] | None = None,
-    ) -> None:
-        """`sections` and `edits` change the file of each member that runs Tamada, and `tamada init` gets `flags`."""
+    def bootstrap(self, sections: Mapping[str, object] | None = None, edits: Mapping[str, str] | None = None) -> None:
+        """`sections` and `edits` change the file of each member that runs Tamada."""
         if self.system is System.PEER:
-            mode = True if synchronous_mode == "on" else synchronous_mode
-            self.start(dynamic={"synchronous_mode": mode}, initdb=self._wal_options(self.members[0].host))
+            self.start(dynamic={"synchronous_mode": "quorum"}, initdb=self._wal_options(self.members[0].host))
             return
         output = self.env.network.directory / "init"
         hosts = [f"{member.host.name}={member.host.address}" for member in self.members]
-        options = [f"--name={SCOPE}", f"--output={output}", f"--bin-dir={self.env.settings.pg_bin}", *flags]
+        options = [f"--name={SCOPE}", f"--output={output}", f"--bin-dir={self.env.settings.pg_bin}"]
         hosts += [f"--witness={self.dcs_host.address}"] if self._has_witness else []
         self.app.run(as_user(self.env.settings.user, [str(self.env.settings.tamada), "init", *options, *hosts]))
         self._tls = ssl.create_default_context(cafile=output / "ca/ca.crt")
@@ -111,7 +97,6 @@ class InitCluster(Cluster):
             text = _edited(self._adapted(member.host, output / member.host.name), edits or {})
             # An earlier release writes no synchronous mode.
             self._is_synchronous = "synchronous_mode: quorum" in text
-            text = text.replace("synchronous_mode: quorum", f"synchronous_mode: '{synchronous_mode}'")
             text += _as_yaml(sections or {})
             self.env.write(f"{member.host.name}.yml", text)
             self.start_member(member)
@@ -141,8 +126,8 @@ class InitCluster(Cluster):
         }
         return _edited(text, changes)
 
-    def _configuration(self, host: Host, port: int = POSTGRES_PORT) -> dict[str, object]:
-        configuration = super()._configuration(host, port)
+    def _configuration(self, host: Host) -> dict[str, object]:
+        configuration = super()._configuration(host)
         postgresql = configuration["postgresql"]
         assert isinstance(postgresql, dict)
         postgresql["data_dir"] = str(self.data_dir(host))
@@ -173,27 +158,6 @@ class InitCluster(Cluster):
     def ctl_command(self, *words: str) -> Command:
         return [str(self.env.settings.tamada), "ctl", "-c", self.env.network.directory / "n1.yml", *words]
 
-    def _ctl(self, *words: str) -> str:
-        return self.app.run(self.ctl_command(*words))
-
-    def edit_config(self, settings: Mapping[str, object]) -> None:
-        self._ctl("edit-config", "--force", *(f"--set={name}={json.dumps(value)}" for name, value in settings.items()))
-
     def output(self, *words: str) -> str:
         """What a command prints, whatever its exit code."""
         return self.app.run(["sh", "-c", '"$@" 2>&1 || true', "tamadactl", *self.ctl_command(*words)])
-
-    def findings(self) -> str:
-        return self.output("doctor")
-
-    def raft_leader(self) -> Member:
-        def find() -> Member | None:
-            lines = [line for line in self._ctl("store", "status").splitlines() if "Leader:" in line]
-            return next((m for m in self.members for line in lines if f"{m.host.address}:" in line), None)
-
-        return wait_for("the embedded store has a leader", find)
-
-    def make_primary(self, candidate: Member) -> None:
-        if self.wait_for_quorum() is not candidate:
-            self._ctl("switchover", "--force", "--candidate", candidate.host.name)
-            wait_for(f"{candidate.host.name} is the primary", lambda: self.primary() is candidate)

@@ -46,5 +46,5 @@ class Job:
     measure: Callable[[Environment], Iterator[Sample]]
     # Keeps the data on a tmpfs, for a job whose figures do not depend on fsync.
     in_memory: bool = False
-    # In seconds, beyond the longest wait that an option asks for.
+    # In seconds, beyond a minute for each of `--failovers`.
     timeout: float = 1800

@@ -20,13 +20,10 @@ class Settings:
     """The options of a run. A program's path is None only if no selected scenario needs it."""
 
     tamada: Path | None
-    # An earlier binary of Tamada, to compare CPU time with.
+    # An earlier binary of Tamada, to compare with.
     baseline: Path | None
     patroni: Path | None
     vip_manager: Path | None
-    consul: Path | None
-    # The directory of kube-apiserver and kubectl.
-    kubernetes: Path | None
     pg_bin: Path
     # The directory with 15/bin and 18/bin.
     majors: Path | None
@@ -38,16 +35,10 @@ class Settings:
     user: str
     systems: tuple[System, ...]
     runs: int
-    switchovers: int
     failovers: int
     seconds: int
     copy_mib: int
-    connections: int
-    load_minutes: int
-    alarm_minutes: int
-    outage_seconds: int
     size_gib: float
-    rounds: int
 
 
 @dataclass(frozen=True)

@@ -134,18 +134,6 @@ class Host:
         """Drops all packets from and to this host. Its interface keeps its carrier, so it does not notice."""
         run(["ip", "link", "set", "dev", self.name, "nomaster"])
 
-    @contextmanager
-    def cut_from(self, other: "Host") -> Iterator[None]:
-        """Meanwhile the two hosts send their packets for each other to a MAC address that no host has."""
-        ends = [(self, other.address), (other, self.address)]
-        for host, peer in ends:
-            host.run(["ip", "neighbour", "replace", peer, "lladdr", "02:00:00:00:00:ff", "dev", INTERFACE])
-        try:
-            yield
-        finally:
-            for host, peer in ends:
-                host.run(["ip", "neighbour", "delete", peer, "dev", INTERFACE])
-
     def has_vip(self) -> bool:
         return f" {VIP}/" in self.run(["ip", "-oneline", "address", "show", "dev", INTERFACE])
 

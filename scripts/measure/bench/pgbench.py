@@ -1,9 +1,6 @@
 """Runs pgbench on the application's host, and reads its results."""
 
 import re
-import signal
-import subprocess
-from contextlib import suppress
 
 from .cluster import POSTGRES_PORT, Cluster, conninfo
 from .model import BenchError
@@ -46,7 +43,7 @@ def latency_ms(cluster: Cluster, address: str, clients: int, synchronous_commit:
 
 
 class Load:
-    """Runs until `finish` is called. Without `options`, pgbench's default transaction at full speed."""
+    """Runs until `kill` or `abort` is called. Without `options`, pgbench's default transaction at full speed."""
 
     def __init__(
         self,
@@ -64,30 +61,12 @@ class Load:
         options = ("--no-vacuum", f"--client={clients}", "--time=86400", *options)
         self._process = host.spawn("pgbench", _command(cluster, address, port, *options, login=login))
 
-    def wait(self, seconds: float) -> None:
-        """Returns early if all clients have failed."""
-        with suppress(subprocess.TimeoutExpired):
-            self._process.wait(seconds)
-
     def kill(self) -> None:
         self._process.kill()
         self._process.wait()
 
-    def _output(self) -> tuple[str, int]:
-        output = self._log.read_bytes()[self._offset :].decode()
-        return output, len(set(re.findall(r"error: client (\d+) ", output)))
-
     def abort(self) -> int:
-        """Returns the number of failed transactions. With `--rate`, `finish` would wait for each client's turn."""
+        """Returns the number of failed transactions. A client of pgbench ends at its first error."""
         self.kill()
-        return self._output()[1]
-
-    def finish(self) -> tuple[float, int]:
-        """Returns the numbers of committed and of failed transactions. A client of pgbench ends at its first error."""
-        # pgbench implements --time with SIGALRM, so the signal ends the run early, with the usual summary.
-        self._process.send_signal(signal.SIGALRM)
-        self._process.wait(timeout=60)
-        output, failed = self._output()
-        if self._process.returncode != 0 and not failed:
-            raise BenchError(f"pgbench exited with code {self._process.returncode}: {output.strip()}")
-        return _figure(r"actually processed: (\d+)", output), failed
+        output = self._log.read_bytes()[self._offset :].decode()
+        return len(set(re.findall(r"error: client (\d+) ", output)))

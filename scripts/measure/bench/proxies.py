@@ -47,14 +47,12 @@ def start_router(cluster: Cluster, host: Host) -> Proxy:
     return _start(cluster, host, ROUTER_PORT, "router", [str(cluster.env.settings.tamada), "router", str(file)])
 
 
-def start_haproxy(
-    cluster: Cluster, host: Host, connections: int = 100, backend_port: int = POSTGRES_PORT, role: str = "primary"
-) -> Proxy:
+def start_haproxy(cluster: Cluster, host: Host, role: str = "primary") -> Proxy:
     """The check intervals and the timeouts are those of the sample that comes with Patroni."""
-    servers = "\n".join(f"  server {m.host.name} {m.host.address}:{backend_port}" for m in cluster.members)
+    servers = "\n".join(f"  server {m.host.name} {m.host.address}:{POSTGRES_PORT}" for m in cluster.members)
     text = f"""
 global
-  maxconn {connections + 10}
+  maxconn 110
 defaults
   timeout check 5s
   timeout connect 4s

@@ -83,9 +83,7 @@ class Runner:
         ):
             assert worker.stdin and worker.stdout
             self._workers.append(worker)
-            minutes = max(self._settings.load_minutes, self._settings.alarm_minutes, self._settings.failovers)
-            longest_wait = max(60 * minutes, self._settings.outage_seconds)
-            timeout = threading.Timer(job.timeout + longest_wait, worker.kill)
+            timeout = threading.Timer(job.timeout + 60 * self._settings.failovers, worker.kill)
             timeout.daemon = True
             timeout.start()
             pickle.dump((job, self._settings, directory, logs, disks.fileno()), worker.stdin)

@@ -1,9 +1,13 @@
-"""A process's memory, threads, descriptors and CPU time."""
+"""A process's memory and CPU time."""
 
 import ctypes
 import os
 import time
+from collections.abc import Sequence
 from pathlib import Path
+
+# One HA cycle of the default timing, so that each period contains the same work.
+IDLE_SECONDS = 10
 
 
 def pss_mib(pid: int) -> float:
@@ -18,19 +22,6 @@ def _status(pid: int, field: str) -> int:
 
 def peak_rss_mib(pid: int) -> float:
     return _status(pid, "VmHWM") / 1024
-
-
-def anonymous_mib(pid: int) -> float:
-    """Unlike the PSS, this does not depend on other processes or on the page cache."""
-    return _status(pid, "RssAnon") / 1024
-
-
-def threads(pid: int) -> int:
-    return _status(pid, "Threads")
-
-
-def descriptors(pid: int) -> int:
-    return len(os.listdir(f"/proc/{pid}/fd"))
 
 
 def cpu_seconds(pid: int) -> float:
@@ -49,7 +40,11 @@ def process_name(pid: int) -> str:
         return ""
 
 
-def machine_ticks() -> tuple[int, int]:
-    """The clock ticks of all processors since boot: those spent idle or waiting for the disk, and all."""
-    ticks = [int(field) for field in Path("/proc/stat").read_text().split()[1:9]]
-    return ticks[3] + ticks[4], sum(ticks)
+def idle_usage(*groups: Sequence[int]) -> list[tuple[float, float]]:
+    """For each group of processes, the sums of CPU time in ms per second and of PSS in MiB."""
+    before = [sum(map(cpu_seconds, pids)) for pids in groups]
+    time.sleep(IDLE_SECONDS)
+    return [
+        ((sum(map(cpu_seconds, pids)) - start) * 1000 / IDLE_SECONDS, sum(map(pss_mib, pids)))
+        for pids, start in zip(groups, before, strict=True)
+    ]

@@ -22,18 +22,18 @@ from ..application import Application
 from ..bare_script import CLOSED_PORT, BareScript
 from ..client import Writer
 from ..cluster import COMMON_TIMING, POSTGRES_PORT, Member, Timing
+from ..delayed_link import DelayedLink
 from ..driver_cases import Driver
 from ..headline_cluster import IS_SYNCHRONOUS, HeadlineCluster
 from ..init_cluster import INIT_TIMING
 from ..installed_cluster import POOLER_PORT
 from ..job import Environment, Job
-from ..lossy_link import LossyLink
 from ..managers import Manager, Patroni, Tamada
 from ..model import BenchError, Sample, Settings, System
 from ..network import VIP, Host
 from ..pgbench import Load
+from ..usage import idle_usage
 from ..waiting import random_phase, wait_for
-from .resources import idle_usage
 
 PREFIX = "headline-"
 SWITCHOVERS = 5
@@ -194,7 +194,7 @@ class Events:
         self.manager.set_timing(self.cluster.timing)
 
     def lost_hosts_with_distant_witness(self, runs: int) -> Iterator[Values]:
-        link = LossyLink(self.cluster.dcs_host, loss=0, delay=WITNESS_ROUND_TRIP)
+        link = DelayedLink(self.cluster.dcs_host, delay=WITNESS_ROUND_TRIP)
         for values in self.lost_hosts(runs):
             yield values | {"round_trip_s": self._witness_round_trip()}
         link.remove()

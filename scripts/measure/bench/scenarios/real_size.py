@@ -16,7 +16,7 @@ from itertools import product
 
 from .. import tables
 from ..client import Writer
-from ..cluster import POSTGRES_PORT, SCOPE, Member
+from ..cluster import POSTGRES_PORT, SCOPE, Cluster, Member
 from ..init_cluster import InitCluster
 from ..job import Environment
 from ..model import BenchError, Sample, System
@@ -24,7 +24,6 @@ from ..observer import Observer
 from ..pgbench import Load
 from ..tables import CLIENTS, CONNECTIONS, DIRTY_PAGES, TABLES, pgbench_options
 from ..waiting import wait_for
-from .false_failovers import primary_identity
 from .major_upgrade import NEW, OLD
 
 # Two members, a rewritten table, the WAL and the backups; and what is left for others.
@@ -32,6 +31,13 @@ DISK_PER_GIB, DISK_RESERVE_GIB = 2.7, 8
 MAX_SILENCE = 30
 # Every limit in docs/reference/deadlines.md that counts from the last progress logs this, and so does a stall.
 STALL_MESSAGE = "no progress for"
+
+
+def primary_identity(cluster: Cluster) -> tuple[int, str]:
+    """The primary's timeline, and when its postmaster was started."""
+    query = "select pg_walfile_name(pg_current_wal_lsn()), pg_postmaster_start_time()"
+    segment, started = cluster.sql(cluster.wait_for_primary(), query).split("|")
+    return int(segment[:8], 16), started
 
 
 def needed_gib(size_gib: float) -> float:

@@ -1,8 +1,7 @@
-"""A link that loses and delays packets. It relays frames between two TAP devices, because not every kernel has netem."""
+"""A link that delays packets. It relays frames between two TAP devices, because not every kernel has netem."""
 
 import fcntl
 import os
-import random
 import select
 import struct
 import threading
@@ -23,12 +22,11 @@ def _tap(name: str, bridge: str) -> int:
     return device
 
 
-class LossyLink:
+class DelayedLink:
     """Affects what the host sends, until `remove` is called or the job ends."""
 
-    def __init__(self, host: Host, loss: float, delay: float) -> None:
-        self.sent = self.lost = 0
-        self._host, self._loss, self._delay = host, loss, delay
+    def __init__(self, host: Host, delay: float) -> None:
+        self._host, self._delay = host, delay
         self._bridge = f"{host.name}-link"
         run(["ip", "link", "add", self._bridge, "up", "type", "bridge"])
         self._near, self._far = _tap(f"{host.name}-near", self._bridge), _tap(f"{host.name}-far", "switch")
@@ -54,10 +52,6 @@ class LossyLink:
                 os.write(self._near, os.read(self._far, MAX_FRAME))
             if self._near in readable:
                 frame = os.read(self._near, MAX_FRAME)
-                self.sent += 1
-                if random.random() < self._loss:
-                    self.lost += 1
-                else:
-                    delayed.append((time.monotonic() + self._delay, frame))
+                delayed.append((time.monotonic() + self._delay, frame))
             while delayed and delayed[0][0] <= time.monotonic():
                 os.write(self._far, delayed.popleft()[1])
