@@ -4,6 +4,10 @@ on:
   push:
     branches: [main]
   pull_request:
+  # These two run `make test-all` instead of `make test`.
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
 
 permissions:
   contents: read
@@ -11,19 +15,21 @@ permissions:
 jobs:
   test:
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: ${{ (github.event_name == 'schedule' || github.event_name == 'workflow_dispatch') && 360 || 90 }}
     container:
       # Debian 12, with the `rust-version` of Cargo.toml.
       image: rust:1.95-bookworm
       # The tests create network namespaces, mount file systems, and keep their clusters in /dev/shm. Process 1 must
       # reap the postmasters that they kill.
       options: --privileged --init --shm-size 8g
+      # The package tests mount overlays in these, which fails on the container's own overlay.
+      volumes: [/var/cache/tamada, /var/tmp]
     steps:
       - uses: actions/checkout@v4
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
-      - run: .ci/run
+      - run: .ci/run ${{ (github.event_name == 'schedule' || github.event_name == 'workflow_dispatch') && 'test-all' || 'test' }}
 
   packages:
     strategy:
