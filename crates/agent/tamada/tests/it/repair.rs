@@ -55,10 +55,16 @@ fn members_that_return_after_their_wal_is_gone_use_the_archive_or_are_cloned() {
     start(&mut cluster);
     pgbackrest::create_stanza(&cluster, A);
     pgbackrest::archive_wal(&cluster, A);
-    wait("b leads", || {
-        cluster.ctl(A, &["switchover", "--candidate", "b", "--force"]);
-        (cluster.leader()? == B).then_some(())
+    // A candidate that lacks the new segment is beyond `maximum_lag_on_failover`.
+    cluster.wait_for_replay(B, &cluster.sql(A, "select pg_current_wal_flush_lsn()").unwrap());
+    wait("the leader sees b stream without lag", || {
+        let listed: Value = serde_json::from_str(&cluster.get(A, "/cluster")?.1).ok()?;
+        let b = listed["members"].as_array()?.iter().find(|member| member["name"] == "b")?;
+        (b["state"] == "streaming" && b["lag"] == 0).then_some(())
     });
+    let (output, code) = cluster.ctl(A, &["switchover", "--candidate", "b", "--force"]);
+    assert_eq!(code, Some(0), "{output}");
+    wait("b leads", || cluster.leader().filter(|leader| *leader == B));
     cluster.wait_for_cluster(2);
     cluster.sql(B, "create table early ()").unwrap();
     for replica in [A, C] {

@@ -22,22 +22,22 @@ const SEEDS: u64 = 2000;
 /// belong to `make soak`.
 #[test]
 fn the_fixed_seeds_violate_no_invariant() {
-    check_seeds(1..=SEEDS / 2, &[]);
+    check_seeds(1..=SEEDS / 2);
 }
 
 #[test]
 #[ignore = "make test-all"]
 fn further_fixed_seeds_violate_no_guarantee() {
-    check_seeds(SEEDS / 2 + 1..=SEEDS, &[]);
+    check_seeds(SEEDS / 2 + 1..=SEEDS);
 }
 
-fn check_seeds(numbers: RangeInclusive<u64>, expected: &[&str]) {
+fn check_seeds(numbers: RangeInclusive<u64>) {
     silence_simulated_panics();
     let seeds: Vec<u64> = numbers.map(swarm::seed_for).collect();
     let failures = check_in_parallel(&seeds, |seed| {
         run(*seed, Mutation::none()).violation.map(|what| format!("seed {seed}: {what}"))
     });
-    assert_eq!(failures, expected, "`tamada-sim replay SEED` prints a seed's trace");
+    assert!(failures.is_empty(), "`tamada-sim replay SEED` prints a seed's trace\n{}", failures.join("\n"));
 }
 
 #[test]

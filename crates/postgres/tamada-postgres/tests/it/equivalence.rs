@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use tamada_postgres::{ClusterLibraries, Survey};
 
-use crate::node::Node;
+use crate::node::{Node, TIMEOUT};
 
 fn texts(survey: &Survey) -> Vec<&str> {
     let texts = survey.unmet().map(|unmet| unmet.text.rsplit(", but ").next().unwrap());
@@ -98,7 +98,9 @@ async fn compressed_chunks_need_the_other_edition_and_a_primary_counts_only_data
         CREATE FUNCTION size(_timescaledb_internal.compressed_data) RETURNS int LANGUAGE sql AS 'SELECT 1'";
     zabbix.batch_execute(apache).await.unwrap();
     let busy = "SELECT pg_stat_get_db_xact_commit(oid) > 1000 FROM pg_database WHERE datname = 'zabbix'";
-    while !zabbix.query_one(busy, &[]).await.unwrap().get::<_, bool>(0) {}
+    // Each query is one of the commits that it waits for.
+    let commits = async { while !zabbix.query_one(busy, &[]).await.unwrap().get::<_, bool>(0) {} };
+    tokio::time::timeout(TIMEOUT, commits).await.expect("the statistics show the database in use");
     let before = survey().await;
     assert_eq!((fatal(&before, true), fatal(&before, false)), (vec![], vec!["gone".to_owned()]));
 
