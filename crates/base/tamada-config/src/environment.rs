@@ -64,7 +64,7 @@ impl Settings {
 struct ParseState {
     settings: Settings,
     budget: Budget,
-    /// The first variable that exceeded a limit.
+    /// The first variable that stops the start.
     error: Option<ValidationError>,
 }
 
@@ -176,17 +176,18 @@ impl Environment {
     fn put(&self, state: &mut ParseState, name: &str, path: &str, syntax: Syntax) {
         let Some((name, text)) = self.value_of(name).filter(|_| state.error.is_none()) else { return };
         let location = Location::Variable { name: Arc::from(name), line: None };
-        match syntax.read(text, |text| state.parse_yaml(text)) {
+        let problem = match syntax.read(text, |text| state.parse_yaml(text)) {
             Ok(Some(value)) => {
                 path::set(&mut state.settings.document, path, value);
                 state.settings.locations.insert(path.to_owned(), location);
+                return;
             }
-            Ok(None) => state.settings.warnings.push(format!("{name} is not {}, ignored", syntax.noun())),
-            Err(limit) => {
-                state.error =
-                    Some(ValidationError { path: String::new(), location: Some(location), problem: limit.to_string() });
-            }
-        }
+            // Without its allowlist, the REST API would admit every address.
+            Ok(None) if path == "restapi.allowlist" => "is not a list; put an IPv6 address in quotes".to_owned(),
+            Ok(None) => return state.settings.warnings.push(format!("{name} is not {}, ignored", syntax.noun())),
+            Err(limit) => limit.to_string(),
+        };
+        state.error = Some(ValidationError { path: String::new(), location: Some(location), problem });
     }
 
     /// The value of the variable, or of its former name; an empty one counts as unset.

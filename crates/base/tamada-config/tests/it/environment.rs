@@ -138,3 +138,10 @@ fn rows_and_variables_are_unambiguous() {
     paths.dedup();
     assert_eq!(paths.len(), count, "each path has one row in its layer");
 }
+
+#[test]
+fn an_allowlist_that_cannot_be_read_is_an_error() {
+    let load = |text| tamada_config::load(None, variables(&[("PATRONI_RESTAPI_ALLOWLIST", text)]));
+    assert!(load("::1").err().unwrap().to_string().contains("PATRONI_RESTAPI_ALLOWLIST"));
+    assert_eq!(load("'::1'").unwrap().document()["restapi"]["allowlist"], json!(["::1"]));
+}
