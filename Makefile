@@ -80,7 +80,7 @@ release-check: rust-if-missing
 	@scripts/release-check.sh $(CHECKS)
 
 bench: rust-if-missing
-	@scripts/need.sh rust compiler cluster etcd3 zookeeper routing bench
+	@scripts/need.sh rust compiler cluster etcd3 routing bench
 	@scripts/bench.sh
 
 chaos: rust-if-missing
