@@ -1276,6 +1276,7 @@ components:
         paused_since: {type: [string, "null"]}
         scope: {type: string}
         members: {$ref: "#/components/schemas/ApiUrls"}
+        checks_dcs: {type: boolean, description: The hint is to check the DCS}
     ProgressDocument:
       type: object
       required: [progress]
@@ -1325,6 +1326,7 @@ components:
               postgres_error: {type: [string, "null"]}
         guard: {type: [string, "null"]}
         unapplied: {$ref: "#/components/schemas/Strings"}
+        unapplied_items: {$ref: "#/components/schemas/Object"}
         secrets: {$ref: "#/components/schemas/Object"}
         equivalence: {$ref: "#/components/schemas/Equivalence"}
         stalled_step: {type: [string, "null"]}
@@ -1353,6 +1355,8 @@ components:
               affected: {$ref: "#/components/schemas/Strings"}
               affected_count: {type: integer}
               needs_preload: {type: boolean}
+              loaded_by: {type: string}
+              is_fatal: {type: boolean}
         published: {$ref: "#/components/schemas/Object"}
         is_pending: {type: boolean}
         incomplete: {type: [string, "null"]}

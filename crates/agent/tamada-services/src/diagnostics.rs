@@ -29,7 +29,7 @@ use tamada_process::runner::Runner;
 use tamada_wire::backup_tasks::{BackupTasks, Task};
 use tamada_wire::diagnostics::{
     Diagnostics, FACT_TIMEOUT, HbaRule, Host, LoginProblem, Peer, SecretsStatus, Server, ServiceStatus, Setting,
-    Settings, VoterLink,
+    Settings, Unread, VoterLink,
 };
 use tamada_wire::events::{Event, EventList, Kind};
 use tokio::net::TcpStream;
@@ -68,7 +68,7 @@ const SLOW_TIMEOUT: Duration = Duration::from_secs(6);
 const REUSE: Duration = Duration::from_secs(1);
 const REUSE_STABLE: Duration = Duration::from_secs(5 * 60);
 
-type ReadRules = (Option<String>, Result<Vec<HbaRule>, String>);
+type ReadRules = (Option<String>, Result<Vec<HbaRule>, Unread>);
 
 pub struct Collector {
     postgres: Postgres,
@@ -203,7 +203,8 @@ impl Collector {
             voter_links: Vec::new(),
             peers,
             guard: report.guard.map(|guard| guard.text().to_owned()),
-            unapplied: unapplied.map(|(name, reason)| format!("{name}: {reason}")).collect(),
+            unapplied: unapplied.clone().map(|(name, reason)| format!("{name}: {reason}")).collect(),
+            unapplied_items: unapplied.map(|(name, reason)| (name.clone(), reason.clone())).collect(),
             secrets: None,
             equivalence: None,
             services: Vec::new(),
@@ -244,7 +245,7 @@ impl Collector {
     }
 
     /// PostgreSQL is asked again as soon as the file's text differs.
-    async fn hba_rules(&self, inquiry: Inquiry) -> Result<Vec<HbaRule>, String> {
+    async fn hba_rules(&self, inquiry: Inquiry) -> Result<Vec<HbaRule>, Unread> {
         let text = self.postgres.hba().text().await;
         let reuse = |(then, rules): &ReadRules| stable_for(inquiry, rules.is_ok() && text.is_some() && *then == text);
         let read =
@@ -253,7 +254,7 @@ impl Collector {
     }
 
     /// What this member's PostgreSQL and its host's files show.
-    pub async fn local(&self, limit: Duration) -> (Result<Server, String>, Result<Host, String>) {
+    pub async fn local(&self, limit: Duration) -> (Result<Server, Unread>, Result<Host, String>) {
         let upkeep = self.in_turn(limit, self.postgres.inspector().upkeep()).await;
         let tls_files = upkeep.as_ref().map(|upkeep| upkeep.tls_files.clone()).unwrap_or_default();
         let events = self.events.borrow().clone();
@@ -261,10 +262,11 @@ impl Collector {
         (upkeep.map(|upkeep| with_gaps(upkeep.server, &events)), host)
     }
 
-    async fn in_turn<T>(&self, limit: Duration, query: impl Future<Output = Result<T, PgError>>) -> Result<T, String> {
+    async fn in_turn<T>(&self, limit: Duration, query: impl Future<Output = Result<T, PgError>>) -> Result<T, Unread> {
         // A slow query must not use up the time of the next.
         let _turn = timeout(FACT_TIMEOUT / 10, self.session.lock()).await;
-        in_time(limit, query).await
+        let result = in_time(limit, query).await?;
+        result.map_err(|error| Unread { error: error.to_string(), proves_damage: error.proves_damage() })
     }
 
     /// Connects as this member would in a leader race, and as a replica of that member would. While
@@ -283,7 +285,8 @@ impl Collector {
         };
         let postgres = async {
             let address = member.address().filter(|_| member.is_running())?;
-            in_time(timeout_of(inquiry), TcpStream::connect(address)).await.err()
+            let connected = in_time(timeout_of(inquiry), TcpStream::connect(address)).await;
+            connected.and_then(|stream| stream.map_err(|error| error.to_string())).err()
         };
         let (rest_error, postgres_error) = match recently {
             None => tokio::join!(rest, postgres),
@@ -325,9 +328,8 @@ async fn cached<T: Clone>(
     if inquiry == Inquiry::SlowDiagnostics { cache.get_alone(reuse, work).await } else { cache.get(reuse, work).await }
 }
 
-async fn in_time<T>(limit: Duration, work: impl Future<Output = Result<T, impl ToString>>) -> Result<T, String> {
-    let result = timeout(limit, work).await.map_err(|_| format!("no response within {} s", limit.as_secs()))?;
-    result.map_err(|error| error.to_string())
+async fn in_time<T>(limit: Duration, work: impl Future<Output = T>) -> Result<T, String> {
+    timeout(limit, work).await.map_err(|_| format!("no response within {} s", limit.as_secs()))
 }
 
 /// For how long the checks that repeat themselves reuse a fact that costs a TLS handshake and rarely changes.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tamada_model::{Cluster, Equivalence, Live, Mono, PermanentSlot, PitrPhase, Report, Wall};
 use tamada_os::clock::{self, Deadline};
-use tamada_postgres::{ClusterLibraries, Impact, Postgres, Survey};
+use tamada_postgres::{ClusterLibraries, Impact, Postgres, Survey, UnmetNeed};
 use tamada_wire::equivalence::{Comparison, Difference};
 use tokio::sync::watch;
 
@@ -118,13 +118,12 @@ impl Service for Surveyor {
         let failure = surveyed.map(|survey| self.survey = survey).err();
         let has_failed = failure.is_some() || self.survey.has_failed;
         self.failures = if has_failed { self.failures + u32::from(server.is_some()) } else { 0 };
-        let differences = differences(&self.survey);
-        let texts: Vec<_> = differences.iter().map(|difference| difference.text.clone()).collect();
-        let problems = texts.iter().map(|text| format!("this member {text}; see tamadactl doctor")).collect();
+        let differences = differences(&self.survey, self.seen.is_primary);
+        let problems = differences.iter().map(|it| format!("this member {}; see tamadactl doctor", it.text)).collect();
         let mut round = Round { problems, next: Next::Within(RETRY), ..Round::default() };
         let mut published = self.results.borrow().1.published.clone();
         if failure.is_none() {
-            let summary = published.insert(summary(&self.survey, texts, self.seen.is_primary));
+            let summary = published.insert(summary(&self.survey, &differences));
             self.postgres.surveyor().set_equivalence(summary.clone());
             let times = |count: usize, each: Duration| each * u32::try_from(count).unwrap_or(u32::MAX);
             round.pause = times(self.survey.databases().saturating_sub(Survey::FEW_DATABASES), PAUSE_PER_DATABASE);
@@ -200,14 +199,13 @@ fn before_handover(Input { report, layers, .. }: &Input) -> Option<Duration> {
 }
 
 /// The result for the member's key.
-fn summary(survey: &Survey, differences: Vec<String>, is_primary: bool) -> Equivalence {
-    let fatal = BTreeSet::from_iter(survey.fatal(is_primary).map(|unmet| printable(&unmet.text)));
+fn summary(survey: &Survey, differences: &[Difference]) -> Equivalence {
     let mut unlogged = Vec::from_iter(survey.unlogged().take(MAX_AFFECTED).map(printable));
     let more = survey.unlogged().count() - unlogged.len();
     unlogged.extend((more > 0).then(|| format!("and {more} more")));
     Equivalence {
-        fatal: differences.iter().filter(|text| fatal.contains(*text)).cloned().collect(),
-        differences,
+        fatal: differences.iter().filter(|it| it.is_fatal == Some(true)).map(|it| it.text.clone()).collect(),
+        differences: differences.iter().map(|it| it.text.clone()).collect(),
         preloads: survey.preloads.clone(),
         plugins: survey.plugins.clone(),
         lost_by_restart: survey.lost_by_restart(),
@@ -216,21 +214,26 @@ fn summary(survey: &Survey, differences: Vec<String>, is_primary: bool) -> Equiv
     }
 }
 
-fn differences(survey: &Survey) -> Vec<Difference> {
-    let mut grouped = BTreeMap::<_, BTreeSet<_>>::new();
+fn differences(survey: &Survey, is_primary: bool) -> Vec<Difference> {
+    let fatal = BTreeSet::from_iter(survey.fatal(is_primary));
+    let mut grouped = BTreeMap::<_, Vec<&UnmetNeed>>::new();
     for unmet in survey.unmet() {
-        let needs_preload = unmet.impact == Impact::Loading;
-        grouped.entry((unmet.code, &unmet.text, &unmet.name, needs_preload)).or_default().insert(&unmet.affected);
+        grouped.entry((unmet.code, &unmet.text, &unmet.name, unmet.impact == Impact::Loading)).or_default().push(unmet);
     }
-    let differences =
-        grouped.into_iter().take(MAX_DIFFERENCES).map(|((code, text, name, needs_preload), affected)| Difference {
+    let differences = grouped.into_iter().take(MAX_DIFFERENCES).map(|((code, text, name, needs_preload), needs)| {
+        let affected = BTreeSet::from_iter(needs.iter().map(|it| &it.affected));
+        let parameters = needs.iter().filter_map(|it| if let Impact::Logins(by) = it.impact { Some(by) } else { None });
+        Difference {
             name: printable(name),
             code: code.text().to_owned(),
             text: printable(text),
             needs_preload,
+            loaded_by: parameters.max().map(str::to_owned),
+            is_fatal: Some(needs.iter().any(|it| fatal.contains(it))),
             affected_count: affected.len(),
             affected: affected.into_iter().take(MAX_AFFECTED).map(printable).collect(),
-        });
+        }
+    });
     differences.collect()
 }
 

@@ -41,7 +41,6 @@ use crate::Context;
 use crate::dcs::Opener;
 use addresses::Addresses;
 use clients::{Clients, Tracked};
-pub(crate) use failure::OUTPUT_MARK;
 use primary::{Facts, Ownership};
 use programs::Programs;
 use replica::{Candidacy, Contender};

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, OptionFuture};
 use tamada_api::client::Client;
-use tamada_core::types::status_message::NO_ACTION;
 use tamada_core::{Command, DcsWrite, Effect, Event, Exit, JobId, Note, NoteLevel, PeerQuery, RequestId};
 use tamada_dcs::name::Name;
 use tamada_dcs::name::duplicates::DuplicateLog;
@@ -139,7 +138,7 @@ impl Executor {
                 }
             }
             Effect::Log(note) => log(&note),
-            Effect::LogStatus(status) => self.log_status(&status),
+            Effect::LogStatus { message, is_heartbeat } => self.log_status(&message, is_heartbeat),
             Effect::LogExplanation(severity, text) => log_explanation(severity, &text),
             Effect::PublishReport(mut report) => {
                 Arc::make_mut(&mut report).keep_newer_facts(&self.reports.borrow());
@@ -166,7 +165,7 @@ impl Executor {
 
     /// Logs an unchanged status message once per `loop_wait`, which log monitoring relies on. HA cycles run more often
     /// than in Patroni, because events start them too.
-    fn log_status(&mut self, status: &str) {
+    fn log_status(&mut self, status: &str, is_heartbeat: bool) {
         let now = clock::now().mono;
         let quiet = self.loop_wait.mul_f64(0.9);
         if self.last_status.as_ref().is_some_and(|(last_status, at)| last_status == status && now.since(*at) < quiet) {
@@ -178,7 +177,7 @@ impl Executor {
             tracing::info!(is_lock_owner = true, "Lock owner: {owner}; I am {}", self.name);
         }
         let pause = if self.paused { "PAUSE: " } else { "" };
-        tracing::info!(is_heartbeat = status.starts_with(NO_ACTION), "{pause}{status}");
+        tracing::info!(is_heartbeat, "{pause}{status}");
         systemd::notify_status(&format!("{pause}{status}"));
     }
 

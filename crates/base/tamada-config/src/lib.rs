@@ -55,7 +55,7 @@ pub use environment::Environment;
 pub use error::{LoadError, Location, ValidationError, format_errors};
 pub use generate::{Generated, RunningServer, generate};
 pub use keys::selecting::unusable_source;
-pub use keys::{in_local as ignored_keys, is_misplaced_setting, misspelt_dcs_keys};
+pub use keys::{in_local as ignored_keys, misplaced_settings, misspelt_dcs_keys};
 pub use layers::{Layers, Origin, Setting};
 pub use local::{LocalConfig, Source, load};
 pub use nearest::nearest as nearest_key;

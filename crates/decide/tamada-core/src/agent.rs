@@ -180,6 +180,7 @@ struct Status {
     changed: bool,
     /// The last status message. An intermediate step that has none leaves it unchanged.
     message: String,
+    is_heartbeat: bool,
     /// `None` until the first decision.
     diagnosis: Option<Diagnosis>,
     /// When this member began to lead with its present lock.
@@ -560,9 +561,10 @@ impl Agent {
             Action::Command(_) | Action::Start(_) | Action::Cancel | Action::Fence | Action::Exit(_) => false,
         });
         if let Some(status_message) = plan.status_message {
-            self.status.message = status_message.clone();
+            self.status.message = status_message;
+            self.status.is_heartbeat = crate::types::status_message::is_heartbeat(&decision.reason);
             if !awaits_write && changed {
-                effects.push(Effect::LogStatus(status_message));
+                effects.push(self.log_status());
             }
         }
         // A point-in-time recovery takes the lock without a race, and so without asking the holder.
@@ -579,6 +581,10 @@ impl Agent {
             then: plan.then,
         }));
         self.run_actions(now, effects);
+    }
+
+    fn log_status(&self) -> Effect {
+        Effect::LogStatus { message: self.status.message.clone(), is_heartbeat: self.status.is_heartbeat }
     }
 
     /// Runs actions until one must be awaited or none is left.

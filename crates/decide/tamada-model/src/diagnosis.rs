@@ -13,6 +13,8 @@ pub struct Diagnosis {
     pub cause: Option<String>,
     /// What an operator can do.
     pub hint: Option<String>,
+    /// The hint is [`Self::dcs_hint`], which a reader that knows the kind of DCS can complete.
+    pub checks_dcs: bool,
 }
 
 /// The entry of [`crate::PendingConfiguration`] that is no setting: the server could not be asked what is in effect.
@@ -25,7 +27,7 @@ impl Unverified {
 
 impl Diagnosis {
     pub fn new(code: Code, since: Now) -> Self {
-        Self { code, since, cause: None, hint: None }
+        Self { code, since, cause: None, hint: None, checks_dcs: false }
     }
 
     /// The hint for an unreachable DCS. The core does not know the kind of DCS, and so has no `status_command`.

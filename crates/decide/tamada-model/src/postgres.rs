@@ -511,7 +511,10 @@ pub enum WalSource {
     Restoring,
     NoUpstream,
     /// The agent's own request for that WAL fails with this error.
-    Fails(String),
+    Fails {
+        error: String,
+        is_wrong_password: bool,
+    },
     /// The upstream accepts the agent's own request for that WAL.
     Available,
 }

@@ -145,9 +145,14 @@ impl Upgrade {
             .reduce(|one, other| format!("{one}; {other}"))
     }
 
+    /// Whether `error` only repeats the follow-ups. The key has no field for that, and an older agent would drop one.
+    pub fn repeats_follow_ups(&self) -> bool {
+        self.error == self.failed_follow_ups()
+    }
+
     #[must_use]
     pub fn with_follow_ups(mut self, follow_ups: FollowUps) -> Self {
-        let repeats = self.phase == UpgradePhase::Completed && self.error == self.failed_follow_ups();
+        let repeats = self.phase == UpgradePhase::Completed && self.repeats_follow_ups();
         self.follow_ups = follow_ups;
         if repeats {
             self.error = self.failed_follow_ups();

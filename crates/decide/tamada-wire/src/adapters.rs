@@ -6,19 +6,26 @@ use serde_json::{Value, json};
 pub use tamada_model::formats::or_absent;
 use tamada_model::{Severity, Wall};
 
-/// A fact that could not be read is `{"error": "why"}`.
+use crate::diagnostics::Unread;
+
+/// A fact that could not be read is `{"error": "why"}`, as [`Unread`] is written.
 pub mod or_error {
     use super::*;
 
-    pub fn serialize<S: Serializer>(fact: &Result<impl Serialize, String>, out: S) -> Result<S::Ok, S::Error> {
-        fact.as_ref().map_or_else(|error| json!({"error": error}), |fact| json!(fact)).serialize(out)
+    pub fn serialize<S: Serializer>(
+        fact: &Result<impl Serialize, impl Clone + Into<Unread>>,
+        out: S,
+    ) -> Result<S::Ok, S::Error> {
+        fact.as_ref().map_or_else(|error| json!(Into::<Unread>::into(error.clone())), |fact| json!(fact)).serialize(out)
     }
 
-    pub fn deserialize<'de, D: Deserializer<'de>, T: DeserializeOwned>(from: D) -> Result<Result<T, String>, D::Error> {
+    pub fn deserialize<'de, D: Deserializer<'de>, T: DeserializeOwned, E: From<Unread>>(
+        from: D,
+    ) -> Result<Result<T, E>, D::Error> {
         let value = Value::deserialize(from)?;
-        match value["error"].as_str() {
-            Some(error) => Ok(Err(error.to_owned())),
-            None => serde_json::from_value(value).map(Ok).map_err(Error::custom),
+        match value["error"].is_string() {
+            true => serde_json::from_value::<Unread>(value).map(|unread| Err(unread.into())).map_err(Error::custom),
+            false => serde_json::from_value(value).map(Ok).map_err(Error::custom),
         }
     }
 }

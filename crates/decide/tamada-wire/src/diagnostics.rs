@@ -41,6 +41,9 @@ pub struct Diagnostics {
     pub guard: Option<String>,
     /// Parameters and files that could not be applied, each with the reason.
     pub unapplied: Vec<String>,
+    /// The same, as the reason by the name. Empty from an older agent.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub unapplied_items: BTreeMap<String, String>,
     /// `None` from an older agent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub secrets: Option<SecretsStatus>,
@@ -58,7 +61,7 @@ pub struct Diagnostics {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub services: Vec<ServiceStatus>,
     #[serde(with = "or_error")]
-    pub server: Result<Server, String>,
+    pub server: Result<Server, Unread>,
     #[serde(with = "or_error")]
     pub host: Result<Host, String>,
     /// `None` from an older agent.
@@ -68,6 +71,27 @@ pub struct Diagnostics {
     pub preconditions: Option<Preconditions>,
     /// Only for callers that may write.
     pub restricted: Option<Restricted>,
+}
+
+/// Why a fact could not be read.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct Unread {
+    pub error: String,
+    /// PostgreSQL's error proves that files of the data are damaged or missing. An older agent does not say.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub proves_damage: bool,
+}
+
+impl From<String> for Unread {
+    fn from(error: String) -> Self {
+        Self { error, proves_damage: false }
+    }
+}
+
+impl From<Unread> for String {
+    fn from(unread: Unread) -> Self {
+        unread.error
+    }
 }
 
 /// Settings outside PostgreSQL that the guarantees depend on.
@@ -84,6 +108,9 @@ pub struct Preconditions {
     pub etcd_used_percent: Option<u8>,
     /// What could not be read, each with the reason.
     pub unread: Vec<String>,
+    /// The same without the reasons, which may quote files and programs. Empty from an older agent.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub public_unread: Vec<String>,
 }
 
 /// What the member's last login check has found, other than a stall.
@@ -342,12 +369,15 @@ pub struct PoolerStatus {
 pub struct Problem {
     pub code: ReportedCode,
     pub message: String,
+    /// What any client may read, for a code whose message may quote a program. `None` from an older agent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub public_message: Option<String>,
     pub hint: String,
 }
 
 impl Problem {
     pub fn new(code: Code, message: String, hint: &str) -> Self {
-        Self { code: ReportedCode::Known(code), message, hint: hint.to_owned() }
+        Self { code: ReportedCode::Known(code), message, public_message: None, hint: hint.to_owned() }
     }
 }
 
@@ -359,7 +389,7 @@ pub struct RouterSource {
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub struct HbaRules(#[serde(with = "or_error")] pub Result<Vec<HbaRule>, String>);
+pub struct HbaRules(#[serde(with = "or_error")] pub Result<Vec<HbaRule>, Unread>);
 
 /// A TCP rule of `pg_hba.conf`. Lists are separated by commas.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -385,6 +415,9 @@ pub struct Restricted {
     pub raft_weakness: Option<String>,
     /// The warnings about keys that have no effect.
     pub ignored_settings: Vec<String>,
+    /// The parameters among those keys that are Tamada's settings. Empty from an older agent.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub misplaced_settings: Vec<String>,
     /// In the order in which they apply. `None` from an older agent.
     pub hba_rules: Option<HbaRules>,
     /// `None` from an older agent.
@@ -543,5 +576,7 @@ mod tests {
         for pointer in ["/server", "/host", "/restricted/hba_rules"].into_iter().chain(of_host) {
             assert_eq!(round_trip::<Diagnostics>(DIAGNOSTICS, pointer, error.clone()), error, "{pointer}");
         }
+        let damage = Some(json!({"error": "invalid page", "proves_damage": true}));
+        assert_eq!(round_trip::<Diagnostics>(DIAGNOSTICS, "/server", damage.clone()), damage);
     }
 }

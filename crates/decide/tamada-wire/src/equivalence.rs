@@ -30,4 +30,10 @@ pub struct Difference {
     /// The library is installed, but works only if the server preloads it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub needs_preload: bool,
+    /// The parameter with which sessions load the library at their login. Only for callers that may write.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub loaded_by: Option<String>,
+    /// Whether a database does not work with it; on a primary, a database in use. `None` from an older agent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub is_fatal: Option<bool>,
 }

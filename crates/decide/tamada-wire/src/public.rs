@@ -29,18 +29,19 @@ const OLD_TABLE: &str = "name is_temporary vacuum_pid";
 /// What the events may say, and what `GET /tamada/diagnostics` has.
 const DIAGNOSTICS: Table = &[
     ("", "member received_at sent_at reads_dcs voter voter_failure peers guard unapplied secrets equivalence"),
-    ("", "stalled_step login crash_loop services server host routing preconditions"),
+    ("", "unapplied_items stalled_step login crash_loop services server host routing preconditions"),
     ("/peers", "member rest_error postgres_error"),
+    ("/unapplied_items", "*"),
     ("/secrets", "key_ids revisions is_primary pending"),
     ("/secrets/key_ids", "*"),
     ("/secrets/revisions", "*"),
     ("/equivalence", "differences is_pending incomplete"),
-    ("/equivalence/differences", "code name text ~affected affected_count needs_preload"),
+    ("/equivalence/differences", "code name text ~affected affected_count needs_preload is_fatal"),
     ("/login", "obstacle detail"),
     ("/services", "name failures seconds_since_failure has_stopped seconds_since_round overdue_round_seconds"),
     ("/services", "~problems"),
     ("/server", "error archives failed_archive max_wal_bytes parameters wal_keep_bytes max_slot_wal_bytes"),
-    ("/server", "wal_since_old_checkpoint slots blocking_slots wraparound checksums"),
+    ("/server", "proves_damage wal_since_old_checkpoint slots blocking_slots wraparound checksums"),
     ("/server/parameters", "*"),
     ("/server/slots", "name active retained_bytes lost held gap"),
     ("/server/wraparound", "transactions multixacts multixact_members holders"),
@@ -66,11 +67,11 @@ const DIAGNOSTICS: Table = &[
     ("/host/watchdog", "~device required problem"),
     ("/host/archive_backlog", "error files oldest_at"),
     ("/routing", "problems has_router has_pgbouncer poolers router_sources"),
-    ("/routing/problems", "code message hint"),
+    ("/routing/problems", "code message public_message hint"),
     ("/routing/poolers", "name address version problems"),
     ("/routing/poolers/problems", "code message hint"),
     ("/routing/router_sources", "member address"),
-    ("/preconditions", "uses_pg_rewind kill_mode removes_ipc consul_leaves etcd_used_percent unread"),
+    ("/preconditions", "uses_pg_rewind kill_mode removes_ipc consul_leaves etcd_used_percent unread public_unread"),
 ];
 
 /// The public part of a status document.

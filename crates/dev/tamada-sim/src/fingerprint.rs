@@ -17,7 +17,7 @@ impl Fingerprint {
     pub fn add(&mut self, at: Moment, host: Host, effect: &Effect) {
         let hasher = &mut self.0;
         match effect {
-            Effect::Log(_) | Effect::LogStatus(_) | Effect::LogExplanation(..) | Effect::PublishReport(_) => return,
+            Effect::Log(_) | Effect::LogStatus { .. } | Effect::LogExplanation(..) | Effect::PublishReport(_) => return,
             Effect::Observe { .. } | Effect::PublishMember { .. } | Effect::Cancel(_) | Effect::Fence => {}
             Effect::Gather(facts) => facts.iter().for_each(|fact| discriminant(fact).hash(hasher)),
             Effect::Dcs { write, .. } => discriminant(write).hash(hasher),

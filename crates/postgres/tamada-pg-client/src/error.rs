@@ -3,6 +3,9 @@
 use std::io;
 use std::time::Duration;
 
+/// The SQLSTATE of a login with a wrong or expired password.
+pub const INVALID_PASSWORD: &str = "28P01";
+
 /// A connection or a query failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
@@ -14,7 +17,12 @@ pub enum ClientError {
     Rejecting { at: String, why: String },
     /// The server is there, but TLS or authentication cannot be completed as configured. The operator has to act.
     #[error("connection to PostgreSQL at {at} failed: {why}")]
-    ConnectionFailed { at: String, why: String },
+    ConnectionFailed {
+        at: String,
+        why: String,
+        /// The attempts with and without TLS have failed differently, and one of them on the password.
+        is_wrong_password: bool,
+    },
     #[error("timed out after {:.1} s", .0.as_secs_f64())]
     TimedOut(Duration),
     /// The server returned an SQL error.

@@ -14,6 +14,6 @@ pub mod pooler;
 pub use client::{CONNECT_TIMEOUT, Client, Host, Row, Rows, SslOptions, Target, connect_tcp, defaults, passfile};
 pub use client::{ResultColumn, ResultSet, Session, TlsResponse, key_refused_by_libpq, request_tls};
 pub use conninfo::{ConnInfo, ConnInfoError};
-pub use error::ClientError;
+pub use error::{ClientError, INVALID_PASSWORD};
 pub use os_user::os_user_name;
 pub use password::{password_verifier, stored_password};

@@ -141,8 +141,8 @@ impl RestoredCopy {
         let survey = Box::pin(self.own.surveyor().survey(&Default::default(), &Default::default())).await?;
         let fatal: Vec<_> = survey.fatal(false).collect();
         Ok(fatal.first().map(|first| {
-            let affected = fatal.iter().filter(|unmet| unmet.text == first.text).map(|unmet| unmet.affected.as_str());
-            let affected = Vec::from_iter(affected.take(MAX_NAMED)).join(", ");
+            let same = fatal.iter().filter(|unmet| unmet.code == first.code && unmet.name == first.name);
+            let affected = Vec::from_iter(same.map(|unmet| unmet.affected.as_str()).take(MAX_NAMED)).join(", ");
             tamada_model::printable(&format!("{}, and so cannot run {affected}", first.text)).into_owned()
         }))
     }

@@ -65,8 +65,10 @@ pub enum Impact {
     Nothing,
     /// A function or a slot, which may be a leftover that no client calls.
     SomeCalls,
-    /// Logins, or an extension's statements.
+    /// Logins to a database, or an extension's statements.
     Clients,
+    /// Every login that this parameter applies to.
+    Logins(&'static str),
     /// Every use of an installed library, because the server must preload it.
     Loading,
 }

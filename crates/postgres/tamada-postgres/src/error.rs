@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tamada_model::PgMajor;
 use tamada_net::error_chain;
-use tamada_pg_client::ClientError;
+use tamada_pg_client::{ClientError, INVALID_PASSWORD};
 use tamada_process::child::ChildError;
 use tamada_process::disk::DiskError;
 
@@ -22,7 +22,7 @@ pub enum PgError {
     Rejecting { at: String, why: String },
     /// The server is there, but TLS or authentication cannot be completed as configured. The operator has to act.
     #[error("connection to PostgreSQL at {at} failed: {why}")]
-    ConnectionFailed { at: String, why: String },
+    ConnectionFailed { at: String, why: String, is_wrong_password: bool },
     #[error("timed out after {:.1} s", .0.as_secs_f64())]
     TimedOut(Duration),
     /// A step made no progress within its limit. The message says what it waited for.
@@ -67,7 +67,9 @@ impl From<ClientError> for PgError {
         match error {
             ClientError::Unreachable { at, why } => Self::Unreachable { at, why },
             ClientError::Rejecting { at, why } => Self::Rejecting { at, why },
-            ClientError::ConnectionFailed { at, why } => Self::ConnectionFailed { at, why },
+            ClientError::ConnectionFailed { at, why, is_wrong_password } => {
+                Self::ConnectionFailed { at, why, is_wrong_password }
+            }
             ClientError::TimedOut(timeout) => Self::TimedOut(timeout),
             ClientError::Refused { sqlstate, message } => Self::Refused { sqlstate, message },
             ClientError::Invalid(why) => Self::Misconfigured(why),
@@ -121,10 +123,16 @@ impl PgError {
         matches!(self, PgError::Refused { sqlstate, .. } if sqlstate == "54000")
     }
 
-    pub(crate) fn proves_damage(&self) -> bool {
+    /// Whether the server's error shows that files of the data are damaged or missing.
+    pub fn proves_damage(&self) -> bool {
         let PgError::Refused { sqlstate, message } = self else { return false };
         // Before PostgreSQL 17 that message, which is not translated, has no code of its own.
         tamada_model::proves_damage(sqlstate, message) || message.starts_with("could not open critical system index")
+    }
+
+    /// Whether the server has refused the password, with TLS or without.
+    pub fn is_wrong_password(&self) -> bool {
+        matches!(self, Self::ConnectionFailed { is_wrong_password: true, .. }) || self.has_sqlstate(&[INVALID_PASSWORD])
     }
 
     /// The error and its causes on one line.
@@ -194,7 +202,7 @@ mod tests {
         assert_same_text([
             ClientError::Unreachable { at: at(), why: why() },
             ClientError::Rejecting { at: at(), why: why() },
-            ClientError::ConnectionFailed { at: at(), why: why() },
+            ClientError::ConnectionFailed { at: at(), why: why(), is_wrong_password: false },
             ClientError::TimedOut(timeout),
             ClientError::Refused { sqlstate: "28000".to_owned(), message: why() },
             ClientError::Invalid(why()),

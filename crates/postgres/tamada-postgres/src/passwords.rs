@@ -11,7 +11,6 @@ use tamada_pg_client::{Client, Host, Target};
 use crate::connect::{Connector, StatementTimeout, connect, over_socket};
 use crate::{PgError, Postgres, pgpass};
 
-const INVALID_PASSWORD: &str = "28P01";
 /// After all other ways were refused. Each attempt costs a process and a line in the server's log.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(10);
 /// How often the configured password is tried while another way works.
@@ -119,7 +118,7 @@ impl Connector {
             Err(error) if is_refusal(&error) && target.password.is_some() => error,
             result => return result.inspect(|_| remember(None)),
         };
-        let may_use_peer = !target.replication && matches!(target.host, Host::Tcp(_)) && is_wrong_password(&refusal);
+        let may_use_peer = !target.replication && matches!(target.host, Host::Tcp(_)) && refusal.is_wrong_password();
         for way in former.iter().cloned().map(Way::Password).chain(may_use_peer.then_some(Way::Peer)) {
             match self.log_in_by(&way, &target).await {
                 Ok(client) => {
@@ -146,8 +145,8 @@ impl Connector {
         match way {
             Way::Password(password) => connect(&Target { password: Some(password.clone()), ..target.clone() }).await,
             Way::Peer => {
-                let no_socket =
-                    || PgError::ConnectionFailed { at: target.host.to_string(), why: "no Unix socket".into() };
+                let (at, why) = (target.host.to_string(), "no Unix socket".to_owned());
+                let no_socket = || PgError::ConnectionFailed { at, why, is_wrong_password: false };
                 let host = self.socket().await.ok_or_else(no_socket)?;
                 connect(&Target { password: None, ..over_socket(host, target) }).await
             }
@@ -157,9 +156,5 @@ impl Connector {
 
 /// With `sslmode=prefer`, `ConnectionFailed` combines the refusals with and without TLS.
 fn is_refusal(error: &PgError) -> bool {
-    matches!(error, PgError::ConnectionFailed { .. }) || error.has_sqlstate(&[INVALID_PASSWORD])
-}
-
-fn is_wrong_password(error: &PgError) -> bool {
-    error.has_sqlstate(&[INVALID_PASSWORD]) || error.to_string().contains("password authentication failed")
+    matches!(error, PgError::ConnectionFailed { .. }) || error.is_wrong_password()
 }

@@ -438,18 +438,18 @@ impl Repository {
         let output = self.run(&[arguments, &["--output=json"]].concat()).await?;
         serde_json::from_str(&output).map_err(|error| {
             PgError::Misconfigured(match undecrypted(&output) {
-                Some(kind) => {
-                    format!("{kind}unable to load info file: the passphrase (repo1-cipher-pass) is probably wrong")
-                }
+                Some(quote) => format!("{quote}: the passphrase (repo1-cipher-pass) is probably wrong"),
                 None => format!("the output of {} is not JSON: {error}", self.config.program.display()),
             })
         })
     }
 }
 
-/// The error of `info` for a wrong passphrase. Its message quotes the bytes that were read, which can break the JSON.
-fn undecrypted(output: &str) -> Option<&'static str> {
-    ["[CryptoError] ", "[FormatError] "].into_iter().find(|error| output.contains(error))
+/// The error of `info` for a wrong passphrase, up to its first quotation. It goes on with the bytes that were read, which
+/// can break the JSON.
+fn undecrypted(output: &str) -> Option<&str> {
+    let at = ["[CryptoError] ", "[FormatError] "].into_iter().find_map(|kind| output.find(kind))?;
+    output[at..].split(['\'', '"', '\\']).next().map(str::trim_end)
 }
 
 /// Newer versions warn of an unknown option in a file or a variable before they apply the log levels, and on stdout.

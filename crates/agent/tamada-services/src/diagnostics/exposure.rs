@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 use tamada_config::Layers;
-use tamada_model::{Document, RaftConfig, Report, RestApiConfig, VerifyClient};
+use tamada_model::{Code, Document, RaftConfig, Report, RestApiConfig, VerifyClient};
 use tamada_pg_client::hba::subnets::HostSubnets;
-use tamada_wire::diagnostics::{Diagnostics, HbaRule, HbaRules, HbaSource, Restricted, Trials};
+use tamada_wire::diagnostics::{Diagnostics, HbaRule, HbaRules, HbaSource, Restricted, Trials, Unread};
 use tamada_wire::hba::RouterBypass;
 
 /// Without TLS, a recorded handshake lets an attacker test passwords offline.
@@ -18,7 +18,7 @@ pub fn restricted(
     layers: &Layers,
     report: &Report,
     subnets: &HostSubnets,
-    hba_rules: Result<Vec<HbaRule>, String>,
+    hba_rules: Result<Vec<HbaRule>, Unread>,
     router_bypasses: Vec<RouterBypass>,
     trials: Trials,
     rejected_reload: Option<String>,
@@ -31,6 +31,7 @@ pub fn restricted(
             && !layers.dynamic.contains_key("private_api"),
         raft_weakness: layers.checked.dcs.raft().and_then(weakness),
         ignored_settings: layers.ignored(stored_config(report)),
+        misplaced_settings: tamada_config::misplaced_settings(layers.local.document(), &layers.dynamic),
         hba_rules: Some(HbaRules(hba_rules)),
         router_bypasses: Some(router_bypasses),
         rejected_reload,
@@ -63,13 +64,13 @@ fn hba_lines(layer: &Document) -> Option<BTreeSet<Vec<&str>>> {
     Some(rules.filter(|words| !words.is_empty()).collect())
 }
 
-/// The facts that [`tamada_wire::public`] declares, without what their texts quote from files and programs.
+/// The facts that [`tamada_wire::public`] declares, without what their texts quote from files and programs. An
+/// older agent does not set those quotations apart, so its texts are left out.
 pub fn public_part(mut facts: Diagnostics) -> Value {
-    for unread in facts.preconditions.iter_mut().flat_map(|facts| &mut facts.unread) {
-        unread.truncate(unread.find(": ").unwrap_or(unread.len()));
-    }
+    facts.preconditions.iter_mut().for_each(|facts| facts.unread = facts.public_unread.clone());
     for problem in facts.routing.iter_mut().flat_map(|routing| &mut routing.problems) {
-        problem.message.truncate(problem.message.find(crate::vip::OUTPUT_MARK).unwrap_or(problem.message.len()));
+        let of_older_agent = (problem.code == Code::VipFailed).then(|| "a virtual IP has failed".to_owned());
+        problem.message = problem.public_message.clone().or(of_older_agent).unwrap_or_else(|| problem.message.clone());
     }
     tamada_wire::public::diagnostics(json!(facts))
 }
@@ -127,6 +128,26 @@ mod tests {
             assert_eq!(weakness(&RaftConfig { tls, ..weak }), None);
         }
         assert_eq!(weakness(&with("0f9c2d71b6e84a35")), None);
+    }
+
+    #[test]
+    fn the_output_of_a_program_is_private_whichever_agent_reports_it() {
+        let public = |is_older: bool| {
+            let sample = include_str!("../../../../decide/tamada-wire/samples/diagnostics.json");
+            let mut facts: Value = serde_json::from_str(sample).unwrap();
+            facts["preconditions"] = json!({"unread": ["systemd: s3cret"]});
+            facts["routing"]["problems"] = json!([{"code": "vip-failed", "message": "claim s3cret", "hint": ""}]);
+            if !is_older {
+                facts["preconditions"]["public_unread"] = json!(["systemd"]);
+                facts["routing"]["problems"][0]["public_message"] = json!("claim");
+            }
+            let once = public_part(serde_json::from_value(facts).unwrap());
+            assert_eq!(public_part(serde_json::from_value(once.clone()).unwrap()), once);
+            assert!(!once.to_string().contains("s3cret"), "{once}");
+            json!([once["preconditions"]["unread"], once["routing"]["problems"][0]["message"]])
+        };
+        assert_eq!(public(false), json!([["systemd"], "claim"]));
+        assert_eq!(public(true), json!([[], "a virtual IP has failed"]));
     }
 
     #[test]

@@ -28,7 +28,10 @@ impl Reader {
         if fresh || *due <= clock::mono() {
             let (systemd, dcs) = tokio::join!(systemd(), read_dcs(&config.dcs, facts));
             let systemd = systemd.map(|found| (facts.kill_mode, facts.removes_ipc) = found);
-            facts.unread = [systemd, dcs].into_iter().filter_map(Result::err).collect();
+            let unread = [systemd.map_err(|why| ("systemd's settings", why)), dcs].into_iter().filter_map(Result::err);
+            // An agent of 0.6.0 hides the reason from its events by the colon.
+            (facts.public_unread, facts.unread) =
+                unread.map(|(what, why)| (what.to_owned(), format!("{what}: {why}"))).unzip();
             *failures = if facts.unread.is_empty() { 0 } else { *failures + 1 };
             *due = clock::mono() + reuse(*failures);
         }
@@ -42,14 +45,16 @@ fn reuse(failures: u32) -> Duration {
     if failures == 0 { REUSE } else { REUSE.min(Duration::from_millis(100) * 2_u32.saturating_pow(failures)) }
 }
 
-async fn read_dcs(config: &DcsConfig, facts: &mut Preconditions) -> Result<(), String> {
+/// The error has what could not be read, and why.
+async fn read_dcs(config: &DcsConfig, facts: &mut Preconditions) -> Result<(), (&'static str, String)> {
     let deadline = Deadline::after(TIMEOUT);
     if let DcsConfig::Consul(config) = config {
         let leaves = consul::leaves_on_terminate(config, deadline).await;
-        facts.consul_leaves = leaves.map_err(|error| format!("Consul's leave_on_terminate: {error}"))?;
+        facts.consul_leaves = leaves.map_err(|error| ("Consul's leave_on_terminate", error.to_string()))?;
     } else if let DcsConfig::Etcd3(config) = config {
         let percent = etcd3::quota::used_percent(config, deadline).await;
-        facts.etcd_used_percent = Some(percent.ok_or("etcd's quota: no configured endpoint has it in /metrics")?);
+        facts.etcd_used_percent =
+            Some(percent.ok_or(("etcd's quota", "no configured endpoint has it in /metrics".into()))?);
     }
     Ok(())
 }
@@ -78,7 +83,7 @@ async fn output(program: &str, arguments: &[&str]) -> Result<String, String> {
         Ok(output) => output.stderr,
         Err(error) => error.to_string(),
     };
-    Err(format!("systemd's settings: {program} failed: {}", error.trim()))
+    Err(format!("{program} failed: {}", error.trim()))
 }
 
 #[cfg(test)]

@@ -17,7 +17,6 @@ const REUSE: Duration = Duration::from_secs(15 * 60);
 /// For results of which one has failed or is unknown, so that the repair is soon noticed.
 const REUSE_FAILED: Duration = Duration::from_secs(2 * 60);
 
-const INVALID_PASSWORD: &str = "28P01";
 const INVALID_AUTHORIZATION: &str = "28000";
 const INSUFFICIENT_PRIVILEGE: &str = "42501";
 /// "too_many_connections", which the other members' trials can cause, and "query_canceled".
@@ -155,7 +154,7 @@ fn failed_login(error: &PgError) -> Trial {
     if let PgError::Refused { sqlstate, message } = error {
         let verdict = match sqlstate.as_str() {
             state if tamada_model::LoginObstacle::of_error(state, message).is_none() => Verdict::ServerError,
-            INVALID_PASSWORD => Verdict::WrongPassword,
+            _ if error.is_wrong_password() => Verdict::WrongPassword,
             INVALID_AUTHORIZATION => Verdict::NotAdmitted,
             INSUFFICIENT_PRIVILEGE => Verdict::NotPrivileged,
             state if BUSY.contains(&state) => Verdict::Unknown,
@@ -163,7 +162,7 @@ fn failed_login(error: &PgError) -> Trial {
         };
         Trial::new(verdict, message)
     } else if let PgError::ConnectionFailed { why, .. } = error {
-        Trial::new(Verdict::Failed, why)
+        Trial::new(if error.is_wrong_password() { Verdict::WrongPassword } else { Verdict::Failed }, why)
     } else {
         Trial::new(Verdict::Unknown, error.with_causes())
     }

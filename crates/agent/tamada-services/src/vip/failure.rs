@@ -7,8 +7,6 @@ use tamada_config::VipPrograms;
 use tamada_model::secret_names::names_secret;
 use tamada_process::child::Output;
 
-/// Precedes the command's line in a message. Public diagnostics end here, because masking can miss a secret.
-pub const OUTPUT_MARK: &str = "; it printed: ";
 const MASK: &str = "********";
 const MAX_CHARS: usize = 300;
 /// A program may print one part of a secret such as `ALGORITHM:NAME:KEY`. Shorter parts are ordinary words.
@@ -17,6 +15,7 @@ const MIN_PART: usize = 8;
 #[derive(Clone, PartialEq, Eq)]
 pub struct Failure {
     pub summary: String,
+    /// It is not public, because masking can miss a secret.
     line: Option<String>,
 }
 
@@ -46,7 +45,8 @@ impl Failure {
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.summary)?;
-        self.line.iter().try_for_each(|line| write!(f, "{OUTPUT_MARK}{line}"))
+        // An agent of 0.6.0 hides the line from its events only if these words precede it.
+        self.line.iter().try_for_each(|line| write!(f, "; it printed: {line}"))
     }
 }
 

@@ -20,6 +20,7 @@ use tokio::sync::watch;
 
 use super::addresses::Addresses;
 use super::clients::Tracked;
+use super::failure::Failure;
 use super::programs::{Programs, missing_program};
 use crate::diagnostics::ProblemSource;
 
@@ -46,6 +47,11 @@ struct Entry {
     is_up: bool,
     has_programs: bool,
     error: Option<String>,
+}
+
+fn problem(subject: &str, failure: &Failure) -> Problem {
+    let public_message = Some(format!("{subject}: {}", failure.summary));
+    Problem { public_message, ..Problem::new(Code::VipFailed, format!("{subject}: {failure}"), FAILURE_HINT) }
 }
 
 impl VipStatus {
@@ -174,11 +180,13 @@ impl VipStatus {
     async fn problem_of_programs(&self, threads: &ThreadLimit) -> Option<Problem> {
         let config = self.config.borrow().programs.clone()?;
         let address = config.address.clone();
-        let cause = match self.programs.outcome() {
-            Some(Err(failure)) => failure.to_string(),
-            Some(Ok(())) | None => threads.run(PROBE_TIMEOUT, move || missing_program(&config)).await.ok()??,
+        let failure = match self.programs.outcome() {
+            Some(Err(failure)) => failure,
+            Some(Ok(())) | None => {
+                Failure::new(threads.run(PROBE_TIMEOUT, move || missing_program(&config)).await.ok()??)
+            }
         };
-        Some(Problem::new(Code::VipFailed, format!("address {address}: {cause}"), FAILURE_HINT))
+        Some(problem(&format!("address {address}"), &failure))
     }
 
     /// Without an address that a provider routes, where a reply to ARP says nothing about other hosts.
@@ -216,7 +224,7 @@ impl VipStatus {
 
     fn current_problems(&self) -> Vec<Problem> {
         let failed = |(_, Status { vip, error, .. }): (VipRole, Status)| {
-            Some(Problem::new(Code::VipFailed, format!("virtual IP {vip}: {}", error?), FAILURE_HINT))
+            Some(problem(&format!("virtual IP {vip}"), &Failure::new(error?.to_string())))
         };
         let mut problems: Vec<_> = self.list().into_iter().filter_map(failed).collect();
         for (ip, tracked) in self.tracked.borrow().iter() {

@@ -36,6 +36,9 @@ impl Client {
         if facts.member != name.as_str() {
             return Err(NoStatus::OtherMember(facts.member));
         }
-        Ok(MemberSecrets { status: facts.secrets.ok_or(NoStatus::Unsupported)?, postgres_error: facts.server.err() })
+        Ok(MemberSecrets {
+            status: facts.secrets.ok_or(NoStatus::Unsupported)?,
+            postgres_error: facts.server.err().map(String::from),
+        })
     }
 }

@@ -40,6 +40,11 @@ struct IneffectiveKey {
 
 enum Problem {
     UnknownKey(Option<Hint>),
+    /// A Tamada setting among PostgreSQL's parameters.
+    Misplaced {
+        name: String,
+        text: String,
+    },
     Other(String),
 }
 
@@ -54,7 +59,7 @@ enum Hint {
 impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let hint = match self {
-            Problem::Other(text) => return f.write_str(text),
+            Problem::Misplaced { text, .. } | Problem::Other(text) => return f.write_str(text),
             Problem::UnknownKey(hint) => hint,
         };
         f.write_str("unknown key")?;
@@ -97,16 +102,16 @@ pub fn misspelt_dcs_keys(local: &LocalConfig) -> Vec<String> {
     findings.retain(|IneffectiveKey { path, problem }| match problem {
         Problem::UnknownKey(Some(Hint::Nearest(known))) if is_of_dcs(known) => true,
         Problem::UnknownKey(_) => is_of_dcs(path),
-        Problem::Other(_) => false,
+        Problem::Misplaced { .. } | Problem::Other(_) => false,
     });
     warnings(findings, |path| local.location(path))
 }
 
-const NOT_A_PARAMETER: &str = "is a Tamada setting, not a PostgreSQL parameter";
-
-/// Whether this is the warning that the parameter `name` is a Tamada setting. Members report their warnings as text.
-pub fn is_misplaced_setting(warning: &str, name: &str) -> bool {
-    warning.contains(&format!(".{name}: {NOT_A_PARAMETER}"))
+/// The names of the PostgreSQL parameters in either layer that are Tamada's settings.
+pub fn misplaced_settings(local: &Document, dynamic: &Document) -> Vec<String> {
+    let findings = find(local, Layer::Local, dynamic).into_iter().chain(find(dynamic, Layer::Dynamic, local));
+    let name = |it: IneffectiveKey| if let Problem::Misplaced { name, .. } = it.problem { Some(name) } else { None };
+    findings.filter_map(name).collect()
 }
 
 /// Warnings about the dynamic configuration. `local` may name custom replica methods.
@@ -242,8 +247,9 @@ impl Search<'_> {
                 "postgresql.parameters" => format!("with edit-config --pg {name}=null"),
                 _ => format!("with edit-config --set {written}.{name}=null"),
             };
-            let problem = format!("{NOT_A_PARAMETER}; remove it {how}, and {advice}");
-            self.report(join(written, &name), problem);
+            let text = format!("is a Tamada setting, not a PostgreSQL parameter; remove it {how}, and {advice}");
+            let problem = Problem::Misplaced { name: name.to_string(), text };
+            self.findings.push(IneffectiveKey { path: join(written, &name), problem });
         }
     }
 

@@ -68,7 +68,7 @@ fn unknown(document: &Document, layer: Layer, selecting: &[&str]) -> Vec<(String
         Problem::UnknownKey(_) if path.starts_with("citus.") => true,
         Problem::UnknownKey(Some(Hint::Nearest(meant))) => is_missing(meant),
         Problem::UnknownKey(Some(Hint::Nested(meant))) => selecting.contains(meant) || meant.starts_with("citus."),
-        Problem::UnknownKey(Some(Hint::Parameter) | None) | Problem::Other(_) => false,
+        Problem::UnknownKey(Some(Hint::Parameter) | None) | Problem::Misplaced { .. } | Problem::Other(_) => false,
     };
     let found = find(document, layer, &Document::new()).into_iter().filter(selects);
     found.map(|key| (key.path, key.problem.to_string())).collect()

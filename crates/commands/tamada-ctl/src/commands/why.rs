@@ -47,7 +47,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         let brief = width.filter(|_| wanted.is_empty() && !args.flag(ALL));
         let is_at_risk = availability.as_ref().is_some_and(|it| it.severity > Severity::Note);
         let mut brief = brief.map(|width| screen::text(&summary, &survey, problem, &members, is_at_risk, width));
-        if let Some(text) = brief.as_mut().filter(|text| group.is_none() && !is_at_risk && !text.contains("Hint:")) {
+        if let Some((text, false)) = brief.as_mut().filter(|_| group.is_none() && !is_at_risk) {
             text.extend(
                 open_problems(ctx, args, &scope).await.map(|line| format!("\n\n{}", paragraph(&line, &[], width))),
             );
@@ -55,7 +55,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         infer::add_lost_voters(&survey, &mut members);
         documents.push(formation::with_group(document(&survey, problem, &members), group));
         let first = first_line::text(availability.as_ref(), group, width);
-        paragraphs.push(first + &brief.unwrap_or_else(|| in_full(&summary, problem, &members, width)));
+        paragraphs.push(first + &brief.map_or_else(|| in_full(&summary, problem, &members, width), |(text, _)| text));
         has_members |= !members.is_empty();
     }
     let document = match ctx.covers_all_groups(args) {
@@ -202,7 +202,7 @@ mod tests {
         let elapsed = Duration::from_secs(200);
         let progress = Some(Progress { program: "pg_basebackup".into(), bytes: None, percent: Some(42), elapsed });
         let member = MemberWhy { progress, ..MemberWhy::new("b", tamada_model::Code::Cloning) };
-        let body = json!(WhyDocument { member, scope: "test".into(), members: [].into() });
+        let body = json!(WhyDocument { member, scope: "test".into(), members: [].into(), checks_dcs: false });
         let received = WhyDocument::parse(&body).unwrap();
         let text = paragraph(&heading(&received.member, true), &details(&received.member, true), None);
         assert_eq!(text, "b: cloning\n  Copy:   pg_basebackup: 42%, 0:03:20 elapsed");

@@ -32,7 +32,7 @@ mod wraparound;
 use std::time::Duration;
 
 use tamada_model::{Action, shell_word};
-use tamada_wire::diagnostics::{Diagnostics, HbaSource, Host, Restricted, Server, Trials};
+use tamada_wire::diagnostics::{Diagnostics, HbaSource, Host, Restricted, Server, Trials, Unread};
 
 use super::finding::{Findings, Outcome};
 use super::observe::{ClusterFacts, DcsNodes, Diagnosed, MemberFacts, Observed, elapsed};
@@ -102,7 +102,6 @@ pub fn run(observed: &Observed, limits: Limits) -> Vec<Outcome> {
             Some(cluster) => {
                 let input = Input { scope: &observed.scope, dcs: &observed.dcs, cluster, limits };
                 let passed = check(&input, &mut findings);
-                damage::name_damage(&input, &mut findings);
                 upgrade::excuse_stopped(&input, &mut findings);
                 passed
             }
@@ -183,42 +182,50 @@ impl<'a> Input<'a> {
 
     /// One part of each member's diagnostics. A member that lacks it is recorded as not checked, so that a check cannot
     /// pass for want of facts.
-    fn each<T>(&self, findings: &mut Findings, part: fn(&'a Diagnosed) -> Result<T, String>) -> Vec<(&'a str, T)> {
+    fn each<T>(&self, findings: &mut Findings, part: fn(&'a Diagnosed) -> Result<T, Unread>) -> Vec<(&'a str, T)> {
         if self.cluster.members.is_empty() {
             findings.not_checked("the cluster has no members");
         }
         let mut parts = Vec::new();
         for member in &self.cluster.members {
-            match member.diagnostics.as_ref().map_err(String::clone).and_then(part) {
+            match member.diagnostics.as_ref().map_err(|error| Unread::from(error.clone())).and_then(part) {
                 Ok(part) => parts.push((member.name.as_str(), part)),
-                Err(reason) => findings.not_checked_on(member.name.as_str(), &reason),
+                Err(unread) => damage::report_unread(self, findings, member.name.as_str(), &unread),
             }
         }
         parts
     }
 }
 
-fn facts(member: &Diagnosed) -> Result<&Diagnostics, String> {
+fn older_agent() -> Unread {
+    OLDER_AGENT.to_owned().into()
+}
+
+fn failed_query(cause: &Unread) -> Unread {
+    Unread { error: format!("its agent cannot query PostgreSQL: {}", cause.error), ..*cause }
+}
+
+fn facts(member: &Diagnosed) -> Result<&Diagnostics, Unread> {
     Ok(&member.facts)
 }
 
-fn host(member: &Diagnosed) -> Result<&Host, String> {
-    member.facts.host.as_ref().map_err(String::clone)
+fn host(member: &Diagnosed) -> Result<&Host, Unread> {
+    member.facts.host.as_ref().map_err(|error| Unread::from(error.clone()))
 }
 
-fn server(member: &Diagnosed) -> Result<&Server, String> {
-    member.facts.server.as_ref().map_err(|error| format!("its agent cannot query PostgreSQL: {error}"))
+fn server(member: &Diagnosed) -> Result<&Server, Unread> {
+    member.facts.server.as_ref().map_err(failed_query)
 }
 
-fn trials(member: &Diagnosed) -> Result<&Trials, String> {
-    Ok(restricted(member)?.trials.as_ref().ok_or(OLDER_AGENT)?)
+fn trials(member: &Diagnosed) -> Result<&Trials, Unread> {
+    restricted(member)?.trials.as_ref().ok_or_else(older_agent)
 }
 
-fn hba_source(member: &Diagnosed) -> Result<&HbaSource, String> {
-    Ok(restricted(member)?.hba_source.as_ref().ok_or(OLDER_AGENT)?)
+fn hba_source(member: &Diagnosed) -> Result<&HbaSource, Unread> {
+    restricted(member)?.hba_source.as_ref().ok_or_else(older_agent)
 }
 
-fn restricted(member: &Diagnosed) -> Result<&Restricted, String> {
+fn restricted(member: &Diagnosed) -> Result<&Restricted, Unread> {
     let refused = "this caller may not write to its REST API; use ctl.authentication from an allowed host";
-    member.facts.restricted.as_ref().ok_or_else(|| refused.to_owned())
+    member.facts.restricted.as_ref().ok_or_else(|| refused.to_owned().into())
 }

@@ -131,10 +131,6 @@ impl Findings {
         self.add(Severity::Note, Code::NotChecked, format!("not checked: {reason}"));
     }
 
-    pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Outcome> {
-        self.outcomes.iter_mut()
-    }
-
     pub fn retain(&mut self, keeps: impl FnMut(&Outcome) -> bool) {
         self.outcomes.retain(keeps);
     }

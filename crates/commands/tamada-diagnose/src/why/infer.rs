@@ -141,7 +141,7 @@ fn healthy_member<'a>((name, response): (&'a MemberName, &Response)) -> Option<&
 
 fn of_response(name: &MemberName, response: &Response, survey: &Survey) -> Option<MemberWhy> {
     Some(match response {
-        Response::Why(document) => completed(document.member.clone(), survey),
+        Response::Why(document) => completed(document.member.clone(), document.checks_dcs, survey),
         Response::Status(status) => of_status(name, status, survey),
         Response::Unreachable(error) => unreachable(name, error, survey),
         Response::NotQueried => return None,
@@ -149,8 +149,8 @@ fn of_response(name: &MemberName, response: &Response, survey: &Survey) -> Optio
 }
 
 /// Adds what the agent's HA cycle does not know: which kind of DCS there is, and the state of the virtual IPs.
-fn completed(mut why: MemberWhy, survey: &Survey) -> MemberWhy {
-    if why.hint == Some(Diagnosis::dcs_hint(None)) {
+fn completed(mut why: MemberWhy, checks_dcs: bool, survey: &Survey) -> MemberWhy {
+    if checks_dcs {
         why.hint = Some(Diagnosis::dcs_hint(Some(survey.dcs_kind.status_command())));
     }
     // PostgreSQL shows `streaming` for a minute after its upstream's host has gone.
@@ -300,7 +300,12 @@ mod tests {
     #[test]
     fn the_dcs_is_blamed_only_if_no_member_is_healthy() {
         let hint = |code| {
-            let document = WhyDocument { member: MemberWhy::new("a", code), scope: "test".into(), members: [].into() };
+            let document = WhyDocument {
+                member: MemberWhy::new("a", code),
+                scope: "test".into(),
+                members: [].into(),
+                checks_dcs: false,
+            };
             problem(&without_dcs(Response::Why(Box::new(document))), "tamadactl", "it").unwrap().hint
         };
         assert!(hint(Code::Leading).starts_with("try again"));
@@ -324,7 +329,12 @@ mod tests {
 
     #[test]
     fn a_host_that_answers_is_not_to_be_started() {
-        let why = WhyDocument { member: MemberWhy::new("a", Code::Leading), scope: "test".into(), members: [].into() };
+        let why = WhyDocument {
+            member: MemberWhy::new("a", Code::Leading),
+            scope: "test".into(),
+            members: [].into(),
+            checks_dcs: false,
+        };
         let mut survey = without_dcs(Response::Why(Box::new(why)));
         assert!(survey.host_hint("a").starts_with("Tamada runs on a"));
         survey.full_disks.insert("a".into(), Default::default());
@@ -334,7 +344,8 @@ mod tests {
     #[test]
     fn an_agents_hint_gets_the_status_command_of_the_dcs() {
         let why = MemberWhy { hint: Some(Diagnosis::dcs_hint(None)), ..MemberWhy::new("a", Code::DcsUnreachable) };
-        let hint = completed(why, &without_dcs(Response::NotQueried)).hint.unwrap();
+        assert_eq!(completed(why.clone(), false, &without_dcs(Response::NotQueried)).hint, why.hint);
+        let hint = completed(why, true, &without_dcs(Response::NotQueried)).hint.unwrap();
         assert!(hint.ends_with("; check with `etcdctl endpoint status --cluster`"), "{hint}");
     }
 

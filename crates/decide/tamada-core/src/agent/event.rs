@@ -112,7 +112,10 @@ pub enum Effect {
     Reply(RequestId, Reply),
     Log(Note),
     /// Log the HA cycle's status message.
-    LogStatus(String),
+    LogStatus {
+        message: String,
+        is_heartbeat: bool,
+    },
     PublishReport(Arc<Report>),
     /// Write the member key; answered by [`Event::MemberPublished`].
     PublishMember {

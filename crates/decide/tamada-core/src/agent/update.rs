@@ -301,7 +301,7 @@ impl Agent {
                     self.state.leader.preparing_since = None;
                     self.state.bootstrap.stage = None;
                     self.state.postgres.was_running = true;
-                    effects.push(Effect::LogStatus(self.status.message.clone()));
+                    effects.push(self.log_status());
                 }
             }
             DcsWrite::Release { .. } => self.update_from_release(outcome, now, effects),
@@ -319,7 +319,7 @@ impl Agent {
             | DcsWrite::ClearFailover(_)
             | DcsWrite::SetFailover { .. }
             | DcsWrite::SetHistory(_) => {}
-            DcsWrite::SetOperation { .. } if done => effects.push(Effect::LogStatus(self.status.message.clone())),
+            DcsWrite::SetOperation { .. } if done => effects.push(self.log_status()),
             // The members of an upgrade report at the same time, and clients wait meanwhile.
             DcsWrite::SetOperation { operation: Operation::Upgrade(_), .. } if *outcome == WriteOutcome::Conflict => {
                 return;
@@ -360,9 +360,9 @@ impl Agent {
         if let Some(reason) = failure {
             self.status.message =
                 status_message::status_message(&reason, self.setup.me.name.as_str()).unwrap_or_default();
-            self.status.reason = Some(reason);
+            (self.status.reason, self.status.is_heartbeat) = (Some(reason), false);
         }
-        effects.push(Effect::LogStatus(self.status.message.clone()));
+        effects.push(self.log_status());
     }
 
     fn update_from_acquire(
@@ -435,7 +435,7 @@ impl Agent {
         if *outcome == WriteOutcome::Done {
             // The key has a new version, so no earlier write of it can succeed.
             self.state.sync.key_indeterminate = false;
-            effects.push(Effect::LogStatus(self.status.message.clone()));
+            effects.push(self.log_status());
         }
     }
 
@@ -495,12 +495,10 @@ impl Agent {
             demotion.released_at = Some(now.mono);
         }
         effects.push(Effect::Log(Note::info("Leader key released")));
-        let message = self
-            .status
-            .reason
-            .as_ref()
-            .and_then(|reason| status_message::status_message(reason, self.setup.me.name.as_str()));
-        effects.extend(message.map(Effect::LogStatus));
+        let Some(reason) = &self.status.reason else { return };
+        let message = status_message::status_message(reason, self.setup.me.name.as_str());
+        let is_heartbeat = status_message::is_heartbeat(reason);
+        effects.extend(message.map(|message| Effect::LogStatus { message, is_heartbeat }));
     }
 
     /// Called after taking the lock, or finding that it names this member. The retention time of absent members' slots

@@ -322,8 +322,14 @@ impl LocalPostgres {
             ("cannot recover", Standstill::Stuck(Stuck::CannotRecover { error: panic })),
             ("waits for restore_command", waiting(WalSource::Restoring)),
             ("waits without upstream", waiting(WalSource::NoUpstream)),
-            ("waits with a wrong password", waiting(WalSource::Fails("password authentication failed".into()))),
-            ("waits for a refusing upstream", waiting(WalSource::Fails("sorry, too many clients already".into()))),
+            (
+                "waits with a wrong password",
+                waiting(WalSource::Fails { error: "password authentication failed".into(), is_wrong_password: true }),
+            ),
+            (
+                "waits for a refusing upstream",
+                waiting(WalSource::Fails { error: "sorry, too many clients already".into(), is_wrong_password: false }),
+            ),
             ("waits for a healthy upstream", waiting(WalSource::Available)),
         ];
         let Some((_, found)) = findings.into_iter().find(|(words, _)| tokens.eat(words)) else { return false };

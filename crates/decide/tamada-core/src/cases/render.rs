@@ -9,15 +9,19 @@ use crate::agent::plan::{Action, Plan, Then};
 use crate::rules::explain::diagnose;
 use crate::types::action::{Command, DcsWrite};
 use crate::types::decision::{Decision, Fact, Note, NoteLevel, Reason, Verdict};
+use crate::types::status_message::is_heartbeat;
 use crate::types::view::View;
 
 pub fn decision(decision: &Decision, plan: &Plan, view: &View<'_>) -> Vec<String> {
     let mut lines = vec![format!("{} because {:?}", verdict(&decision.verdict), decision.reason)];
     if let Some(message) = &plan.status_message {
+        assert_eq!(is_heartbeat(&decision.reason), message.starts_with("no action."), "{message}");
         lines.push(format!("status: {message}"));
     }
     if let Some(diagnosis) = diagnose(&decision.reason, view) {
         let code = diagnosis.code;
+        let is_dcs_hint = diagnosis.hint == Some(tamada_model::Diagnosis::dcs_hint(None));
+        assert_eq!(diagnosis.checks_dcs, is_dcs_hint, "{lines:?}");
         assert!(diagnosis.cause.is_some() || code.severity() < Severity::Warning, "{code} has no cause: {lines:?}");
         // A promotion is reported as stalled before it is given up, and the agent keeps that time.
         let is_given_up = matches!(decision.reason, Reason::PromotionStalled);

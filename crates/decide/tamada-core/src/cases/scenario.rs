@@ -414,7 +414,7 @@ impl Scenario {
                 reply.warnings.iter().for_each(|warning| self.emit(format!("with the warning: {warning}")));
             }
             Effect::Log(note) => self.emit(render::note(&note)),
-            Effect::LogStatus(message) => self.emit(format!("status: {message}")),
+            Effect::LogStatus { message, .. } => self.emit(format!("status: {message}")),
             Effect::LogExplanation(_, lines) if self.shows_explanations => {
                 lines.lines().for_each(|line| self.emit(line))
             }

@@ -5,7 +5,18 @@ use crate::types::decision::{InStandbyCluster, Reason};
 use crate::types::fencing::FencingDevice;
 
 /// How Patroni begins the message of a healthy HA cycle.
-pub const NO_ACTION: &str = "no action.";
+const NO_ACTION: &str = "no action.";
+
+/// Whether the status message is that of a healthy HA cycle, which the log may leave out.
+pub fn is_heartbeat(reason: &Reason) -> bool {
+    use InStandbyCluster::{Following, LeaderMayHaveDiverged, LeaderWithLock};
+    matches!(reason, Reason::LeaderWithLock | Reason::PromotionUnderWay | Reason::PausedWithoutUpstream { .. })
+        || matches!(reason, Reason::Following { .. } | Reason::Repointing { .. } | Reason::DivergenceUnknown { .. })
+        || matches!(
+            reason,
+            Reason::InStandbyCluster(LeaderWithLock { .. } | LeaderMayHaveDiverged { .. } | Following { .. })
+        )
+}
 
 /// The status message for `reason`; `None` for intermediate steps that Patroni does not log.
 pub fn status_message(reason: &Reason, me: &str) -> Option<String> {

@@ -58,6 +58,9 @@ pub struct WhyDocument {
     /// The `api_url` of each member in the last read of the DCS. `tamadactl why` finds them by it while the DCS is down.
     #[serde(default, deserialize_with = "valid_entries")]
     pub members: BTreeMap<MemberName, String>,
+    /// See [`Diagnosis::checks_dcs`]. An older agent does not say.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub checks_dcs: bool,
 }
 
 impl WhyDocument {
@@ -79,7 +82,7 @@ impl WhyDocument {
         };
         let members = report.cluster.iter().flat_map(|cluster| &cluster.members);
         let members = members.filter_map(|(name, member)| Some((name.clone(), member.api_url.clone()?))).collect();
-        Self { member, scope: report.scope.clone(), members }
+        Self { member, scope: report.scope.clone(), members, checks_dcs: diagnosis.checks_dcs }
     }
 
     /// `None` for any other document. Patroni and older versions answer this path with their status document.

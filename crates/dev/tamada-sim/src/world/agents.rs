@@ -515,7 +515,9 @@ impl World {
                 self.on_agent_log(&note.text);
                 self.trace.record(self.now, Some(host), || format!("logs: {}", note.text));
             }
-            Effect::LogStatus(message) => self.trace.record(self.now, Some(host), || format!("status: {message}")),
+            Effect::LogStatus { message, .. } => {
+                self.trace.record(self.now, Some(host), || format!("status: {message}"))
+            }
             Effect::LogExplanation(_, text) => self.trace.record(self.now, Some(host), || text.replace('\n', " ")),
             Effect::PublishReport(report) => {
                 let member = &mut self.members[host.0];

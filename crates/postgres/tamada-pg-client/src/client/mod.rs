@@ -67,7 +67,7 @@ impl Target {
     }
 
     fn failed(&self, why: impl ToString) -> ClientError {
-        ClientError::ConnectionFailed { at: self.at(), why: why.to_string() }
+        ClientError::ConnectionFailed { at: self.at(), why: why.to_string(), is_wrong_password: false }
     }
 }
 
@@ -230,7 +230,8 @@ impl Client {
                 Ok(0) => return Err(unreachable(&self.at, "the connection was closed")),
                 Ok(_) => {}
                 Err(error) if error.get_ref().is_some_and(|inner| inner.is::<PeerAlert>()) => {
-                    return Err(ClientError::ConnectionFailed { at: self.at.clone(), why: error.to_string() });
+                    let (at, why) = (self.at.clone(), error.to_string());
+                    return Err(ClientError::ConnectionFailed { at, why, is_wrong_password: false });
                 }
                 Err(error) => return Err(unreachable(&self.at, error)),
             }

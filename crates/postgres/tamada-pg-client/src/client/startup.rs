@@ -70,7 +70,10 @@ fn combine_errors(target: &Target, with_tls: ClientError, without_tls: ClientErr
     if !allows_fallback(&with_tls) || cause(&with_tls) == cause(&without_tls) {
         return with_tls;
     }
-    target.failed(format!("with TLS: {}; without TLS: {}", cause(&with_tls), cause(&without_tls)))
+    let why = format!("with TLS: {}; without TLS: {}", cause(&with_tls), cause(&without_tls));
+    let is_wrong = |error: &ClientError| matches!(error, ClientError::Refused { sqlstate, .. } if sqlstate == crate::INVALID_PASSWORD);
+    let is_wrong_password = is_wrong(&with_tls) || is_wrong(&without_tls);
+    ClientError::ConnectionFailed { at: target.at(), why, is_wrong_password }
 }
 
 async fn start(stream: Stream, target: &Target, security: Security) -> Result<Client, ClientError> {

@@ -239,11 +239,14 @@ impl Histories {
                 Err(PgError::Refused { message, .. }) if message.contains(NOT_IN_HISTORY) => {
                     // The core rewinds the data if it can, and reports a rewind that fails.
                     match self.wal.can_rewind(Deadline::after(CHECK_INTERVAL)).await {
-                        true => (Some(waiting(WalSource::Fails(message))), true),
+                        true => (Some(waiting(WalSource::Fails { error: message, is_wrong_password: false })), true),
                         false => (Some(Standstill::Stuck(Stuck::Diverged { error: message })), true),
                     }
                 }
-                Err(error) => (Some(waiting(WalSource::Fails(error.with_causes()))), false),
+                Err(error) => {
+                    let (error, is_wrong_password) = (error.with_causes(), error.is_wrong_password());
+                    (Some(waiting(WalSource::Fails { error, is_wrong_password })), false)
+                }
             },
         };
         self.data.with(|data| {

@@ -80,27 +80,24 @@ impl Installed {
         };
         let mut needs = Vec::new();
         for parameter in PARAMETERS {
+            let impact = match parameter {
+                "session_preload_libraries" | "local_preload_libraries" => Impact::Logins(parameter),
+                // The server runs without it, and a database that uses it reports it too.
+                PRELOADS => Impact::Nothing,
+                _ => Impact::SomeCalls,
+            };
             for library in names(&values(parameter).join(",")) {
                 let is_plugin = parameter == "local_preload_libraries" && !library.contains('/');
-                needs.push((
-                    if is_plugin { format!("$libdir/plugins/{library}") } else { library.to_owned() },
-                    parameter,
-                ));
+                let library = if is_plugin { format!("$libdir/plugins/{library}") } else { library.to_owned() };
+                needs.push((library, parameter, impact));
             }
         }
         let of_leader = cluster.leaders_preloads.iter().filter(|library| !preloaded.contains(stem(library)));
-        needs.extend(of_leader.map(|library| (library.clone(), "the leader's shared_preload_libraries")));
-        needs.extend(
-            survey.plugins.union(&cluster.plugins).map(|it| (it.clone(), "the logical slots with this plugin")),
-        );
-        for (library, affected) in needs {
+        needs.extend(of_leader.map(|it| (it.clone(), "the leader's shared_preload_libraries", Impact::Nothing)));
+        let plugins = survey.plugins.union(&cluster.plugins);
+        needs.extend(plugins.map(|it| (it.clone(), "the logical slots with this plugin", Impact::SomeCalls)));
+        for (library, affected, impact) in needs {
             if !installed.has_library(client, &library).await? {
-                let impact = match affected {
-                    "session_preload_libraries" | "local_preload_libraries" => Impact::Clients,
-                    // The server runs without it, and a database that uses it reports it too.
-                    _ if affected.ends_with(PRELOADS) => Impact::Nothing,
-                    _ => Impact::SomeCalls,
-                };
                 survey.of_server.push(UnmetNeed { impact, ..missing(&library, affected) });
             }
         }

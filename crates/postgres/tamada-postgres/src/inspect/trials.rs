@@ -55,7 +55,7 @@ pub enum ArchiveTrial {
 /// The login has just read the key, so its disk responds.
 fn check_key(credentials: &Credentials, host: &str) -> Result<(), PgError> {
     let refusal = key_refused_by_libpq(&credentials.options);
-    refusal.map_or(Ok(()), |why| Err(PgError::ConnectionFailed { at: host.to_owned(), why }))
+    refusal.map_or(Ok(()), |why| Err(PgError::ConnectionFailed { at: host.to_owned(), why, is_wrong_password: false }))
 }
 
 impl Inspector {

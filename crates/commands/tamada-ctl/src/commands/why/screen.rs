@@ -6,7 +6,7 @@ use tamada_wire::rest::MemberWhy;
 
 use super::{details, heading, of_problem, paragraph};
 
-/// `members` must not yet say which voters are lost.
+/// Returns the screen, and whether it has a hint. `members` must not yet say which voters are lost.
 pub fn text(
     summary: &str,
     survey: &Survey,
@@ -14,7 +14,7 @@ pub fn text(
     members: &[MemberWhy],
     is_at_risk: bool,
     width: usize,
-) -> String {
+) -> (String, bool) {
     let candidate = best_candidate(survey, members);
     let is_explained = |member: &MemberWhy| match (problem, candidate) {
         _ if survey.full_disks.contains_key(&MemberName::new(&*member.name)) => false,
@@ -41,6 +41,7 @@ pub fn text(
     if is_at_risk && rows.is_empty() && entries.is_empty() && lost.is_none() {
         rows.push(("Hint:", format!("for the cause and the next step: tamadactl doctor {}", survey.scope)));
     }
+    let has_hint = !rows.is_empty() || entries.iter().any(|member| member.hint.is_some());
     let mut paragraphs = vec![paragraph(summary, &rows, width)];
     for member in entries {
         // Patroni's status line says less than a cause does.
@@ -52,6 +53,7 @@ pub fn text(
         );
         paragraphs.push(paragraph(&heading(member, false), &rows, width));
     }
+    let has_hint = has_hint || lost.is_some();
     let of_store = lost.map(|cause| [("Why:", cause), ("Hint:", lost_voters::hint(survey))]);
     paragraphs.extend(of_store.map(|rows| paragraph(&format!("The DCS: {}", Code::DcsNodeDown.text()), &rows, width)));
     let mut lines: Vec<_> = others.iter().map(|member| heading(member, false)).collect();
@@ -59,7 +61,7 @@ pub fn text(
         lines.push("--all shows every member's reasons.".to_owned());
     }
     paragraphs.extend((!lines.is_empty()).then(|| lines.join("\n")));
-    paragraphs.join("\n\n")
+    (paragraphs.join("\n\n"), has_hint)
 }
 
 fn is_down(member: &MemberWhy) -> bool {

@@ -5,14 +5,14 @@ use tamada_wire::integrity::{ChecksumFailures, Checksums};
 use tamada_wire::time::ZonedTime;
 
 use super::hosts::DATE;
-use super::{Input, OLDER_AGENT, server};
+use super::{Input, older_agent, server};
 use crate::doctor::finding::{Code, Findings, Severity};
 
 const REPAIR: &str = "If PostgreSQL's log names an index's file, REINDEX it; restore a table from a backup. Then run \
     SELECT pg_stat_reset() and ANALYZE in that database";
 
 pub fn checksums(input: &Input<'_>, findings: &mut Findings) -> String {
-    let members = input.each(findings, |member| Ok(server(member)?.checksums.as_ref().ok_or(OLDER_AGENT)?));
+    let members = input.each(findings, |member| server(member)?.checksums.as_ref().ok_or_else(older_agent));
     for (name, checksums) in members.iter().filter(|(_, checksums)| !checksums.failures.is_empty()) {
         let status = if input.is_leader(name) { Severity::Critical } else { Severity::Warning };
         let places: Vec<_> = checksums.failures.iter().map(describe).collect();

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use tamada_wire::diagnostics::{HbaRule, HbaSource};
 
 use super::routing::address_as_written;
-use super::{Input, OLDER_AGENT, hba_source, restricted, trials};
+use super::{Input, Unread, failed_query, hba_source, older_agent, restricted, trials};
 use crate::doctor::finding::{Code, Findings};
 use crate::doctor::observe::Diagnosed;
 
@@ -23,9 +23,9 @@ struct Access<'a> {
 /// Each run of rules with the same method is a set, because their order does not matter.
 type ClientRules = Vec<BTreeSet<String>>;
 
-fn access(member: &Diagnosed) -> Result<Access<'_>, String> {
-    let rules = restricted(member)?.hba_rules.as_ref().ok_or(OLDER_AGENT)?;
-    let rules = rules.0.as_ref().map_err(|error| format!("its agent cannot query PostgreSQL: {error}"))?;
+fn access(member: &Diagnosed) -> Result<Access<'_>, Unread> {
+    let rules = restricted(member)?.hba_rules.as_ref().ok_or_else(older_agent)?;
+    let rules = rules.0.as_ref().map_err(failed_query)?;
     Ok(Access { source: hba_source(member)?, rules, needs_reload: trials(member)?.hba_needs_reload })
 }
 

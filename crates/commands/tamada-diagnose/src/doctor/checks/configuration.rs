@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use tamada_config::is_misplaced_setting;
 use tamada_model::document::scalar_text;
 use tamada_model::{PgMajor, Unverified, shell_word};
 use tamada_wire::diagnostics::{Trial, Verdict};
@@ -107,11 +106,17 @@ fn needs_restart<'a>(subject: &str, host: &str, files: impl IntoIterator<Item = 
 
 pub fn settings(input: &Input<'_>, findings: &mut Findings) -> String {
     // Every member reports a mistake in the dynamic configuration, so each text is one finding.
-    let [mut unapplied, mut ignored]: [BTreeMap<&str, Vec<&str>>; 2] = Default::default();
+    let (mut unapplied, mut ignored) = (BTreeMap::<_, Vec<&str>>::new(), BTreeMap::<&str, Vec<&str>>::new());
     let mut without_waldump = Vec::new();
     for (name, facts) in input.each(findings, facts) {
-        for text in &facts.unapplied {
-            unapplied.entry(text).or_default().push(name);
+        // PostgreSQL refuses a Tamada setting too, but the other finding says where it belongs.
+        let is_misplaced = |item| facts.restricted.iter().any(|it| it.misplaced_settings.contains(item));
+        for (item, reason) in facts.unapplied_items.iter().filter(|(item, _)| !is_misplaced(*item)) {
+            unapplied.entry((Some(item.as_str()), reason)).or_default().push(name);
+        }
+        // An older agent has only sentences.
+        for text in facts.unapplied.iter().filter(|_| facts.unapplied_items.is_empty()) {
+            unapplied.entry((None, text)).or_default().push(name);
         }
         match &facts.host {
             Err(reason) => findings.not_checked_on(name, reason),
@@ -153,21 +158,19 @@ pub fn settings(input: &Input<'_>, findings: &mut Findings) -> String {
     untested_versions(input, findings);
     halved_locks(input, findings);
     let edit = format!("tamadactl edit-config {}", input.scope);
-    for (text, mut names) in unapplied {
-        let item = text.split_once(": ").map_or(text, |(item, _)| item);
-        // PostgreSQL refuses a Tamada setting too, but the other finding says where it belongs.
-        names.retain(|name| !ignored.iter().any(|(text, on)| on.contains(name) && is_misplaced_setting(text, item)));
-        if names.is_empty() {
-            continue;
-        }
-        let message = match text.split_once(": ") {
-            Some((Unverified::ITEM, reason)) => format!("{} {reason}", names.join(", ")),
-            _ => format!("{} could not apply {text}", names.join(", ")),
+    for ((item, reason), names) in unapplied {
+        let message = match item {
+            None => format!("{} could not apply {reason}", names.join(", ")),
+            Some(Unverified::ITEM) => format!("{} {reason}", names.join(", ")),
+            Some(item) => format!("{} could not apply {item}: {reason}", names.join(", ")),
         };
         let hint = match item {
-            Unverified::ITEM => Unverified::HINT.to_owned(),
-            _ if item.starts_with("slots.") => format!("correct the cause, or remove the slot: {edit} -s {item}="),
-            _ => format!(
+            None => input.why(names[0]),
+            Some(Unverified::ITEM) => Unverified::HINT.to_owned(),
+            Some(item) if item.starts_with("slots.") => {
+                format!("correct the cause, or remove the slot: {edit} -s {item}=")
+            }
+            Some(_) => format!(
                 "correct the value, or run ALTER SYSTEM RESET on that member if it is in postgresql.auto.conf; to remove \
                  a parameter from the dynamic configuration: {edit} -p NAME="
             ),

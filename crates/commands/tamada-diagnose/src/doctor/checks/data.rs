@@ -78,7 +78,7 @@ pub fn archiving(input: &Input<'_>, findings: &mut Findings) -> String {
 fn archive_trial<'a>(input: &Input<'_>, member: &'a MemberFacts) -> Option<Result<&'a Trial, String>> {
     let archives = server(input.leader()?.diagnostics.as_ref().ok()?).ok()?.archives;
     let diagnosed = member.diagnostics.as_ref().ok().filter(|_| archives && input.can_lead(member.name.as_str()))?;
-    Some(trials(diagnosed).map(|trials| &trials.archiving))
+    Some(trials(diagnosed).map(|trials| &trials.archiving).map_err(String::from))
 }
 
 fn replica_cannot_archive(input: &Input<'_>, member: &MemberFacts) -> bool {

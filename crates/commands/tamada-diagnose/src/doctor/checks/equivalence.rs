@@ -31,8 +31,9 @@ pub fn equivalence(input: &Input<'_>, findings: &mut Findings) -> String {
             };
             let text = &difference.text;
             let is_leaders = leader.is_some_and(|leader| leader.differences.iter().any(|other| other.text == *text));
+            // An older agent says it only in its key, where a difference has no other name than its whole text.
             let is_fatal = matches!(code, Code::DataDamaged | Code::LocaleMissing)
-                || published.is_some_and(|it| it.fatal.contains(text));
+                || difference.is_fatal.unwrap_or_else(|| published.is_some_and(|it| it.fatal.contains(text)));
             let role = if input.is_leader(name) { "the leader " } else { "" };
             let status = if input.is_leader(name) && is_fatal { Severity::Critical } else { Severity::Warning };
             let effect = if code == Code::CollationDiffers { ", so its indexes on text can miss rows" } else { "" };
@@ -63,10 +64,9 @@ fn cure(input: &Input<'_>, name: &str, code: Code, difference: &Difference, is_l
     } else if code == Code::LocaleMissing {
         format!("install the locale on {name} (locale-gen, localedef or a glibc-langpack package), then {restart}")
     } else if code == Code::LibraryMissing {
-        let is_affected = |parameter: &&str| difference.affected.iter().any(|it| it.starts_with(parameter));
         let is_library = |it: &String| std::path::Path::new(it).file_stem().is_some_and(|it| *it == *difference.name);
         let mut others = input.cluster.members.iter().filter(|member| member.name.as_str() != name);
-        match ["session_preload_libraries", "local_preload_libraries"].into_iter().find(is_affected) {
+        match &difference.loaded_by {
             Some(parameter) => format!(
                 "install its package on {name}, or connect with PGOPTIONS='-c {parameter}=' and remove it from that \
                  setting"

@@ -9,7 +9,7 @@ use tamada_net::Cause;
 use tamada_wire::diagnostics::{Certificate, Server, SetAside};
 use tamada_wire::time::ZonedTime;
 
-use super::{Input, elapsed, host};
+use super::{Input, Unread, elapsed, host};
 use crate::disk_space;
 use crate::doctor::finding::{Code, Findings, Severity};
 use crate::doctor::observe::Diagnosed;
@@ -22,7 +22,7 @@ pub const CERTIFICATE_CRITICAL: Duration = Duration::from_secs(3 * 86_400);
 
 /// The bounds on how far a member's clock is ahead of this host's, in seconds. As in NTP, the request arrived after it
 /// was sent, and so did the response. A slow network widens the bounds, and never looks like skew.
-fn clock_offset(member: &Diagnosed) -> Result<(f64, f64), String> {
+fn clock_offset(member: &Diagnosed) -> Result<(f64, f64), Unread> {
     let facts = &member.facts;
     Ok((facts.sent_at.seconds_from(member.answered_at), facts.received_at.seconds_from(member.requested_at)))
 }

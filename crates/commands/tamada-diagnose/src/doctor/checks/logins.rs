@@ -18,10 +18,6 @@ pub fn logins(input: &Input<'_>, findings: &mut Findings) -> String {
                 Verdict::NotAdmitted | Verdict::Failed if rules_will_change(input, &login.member) => {
                     Verdict::Unsupported
                 }
-                // PostgreSQL's refusals with and without TLS are combined into an error without a code.
-                Verdict::Failed if login.trial.detail.contains("password authentication failed") => {
-                    Verdict::WrongPassword
-                }
                 verdict => verdict,
             };
             by_verdict.entry(verdict).or_default().push((name, login));

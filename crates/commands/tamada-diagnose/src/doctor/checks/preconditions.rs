@@ -33,7 +33,7 @@ pub fn check(input: &Input<'_>, passed: &str, findings: &mut Findings) {
         let mut found = services(facts);
         match server(diagnosed) {
             Ok(server) => found.extend(parameters(input, member, server, facts.uses_pg_rewind)),
-            Err(reason) => findings.not_checked_on(name, &reason),
+            Err(unread) => super::damage::report_unread(input, findings, name, &unread),
         }
         found.into_iter().for_each(|unmet| all.entry(unmet).or_default().push(name));
         facts.unread.iter().for_each(|what| unread.entry(what).or_default().push(name));

@@ -9,7 +9,7 @@ use std::net::IpAddr;
 
 use tamada_config::pooler::{MOVE_HINT, ON_DEFAULT_PORT, Pooler};
 use tamada_model::POSTGRES_PORT;
-use tamada_wire::diagnostics::{HbaRule, Routing};
+use tamada_wire::diagnostics::{HbaRule, Routing, Unread};
 
 use super::{Input, facts};
 use crate::doctor::finding::{Code, Findings, Severity};
@@ -37,8 +37,9 @@ pub fn routing(input: &Input<'_>, findings: &mut Findings) -> String {
         let rules = match facts.restricted.as_ref().and_then(|restricted| Some(&restricted.hba_rules.as_ref()?.0)) {
             Some(Ok(rules)) => rules.as_slice(),
             Some(Err(_)) | None if routers.is_empty() => continue,
-            Some(Err(error)) => {
-                findings.not_checked_on(server, &format!("its agent cannot read pg_hba_file_rules: {error}"));
+            Some(Err(unread)) => {
+                let error = format!("its agent cannot read pg_hba_file_rules: {}", unread.error);
+                super::damage::report_unread(input, findings, server, &Unread { error, ..*unread });
                 continue;
             }
             None => {

@@ -56,6 +56,7 @@ fn member(name: &str) -> MemberFacts {
         peers: NAMES.map(peer).into(),
         guard: Some("armed".to_owned()),
         unapplied: Vec::new(),
+        unapplied_items: Default::default(),
         secrets: None,
         equivalence: Some(Default::default()),
         stalled_step: None,
@@ -94,6 +95,7 @@ fn member(name: &str) -> MemberFacts {
             api_is_public: false,
             raft_weakness: None,
             ignored_settings: Vec::new(),
+            misplaced_settings: Vec::new(),
             hba_rules: Some(HbaRules(Ok(Vec::new()))),
             router_bypasses: Some(Vec::new()),
             hba_source: Some(HbaSource { own_users: vec!["replicator".to_owned()], ..HbaSource::default() }),
@@ -442,7 +444,7 @@ fn a_member_is_asked_again_only_after_a_timeout_that_no_hang_explains() {
         Vec::from_iter(members.iter().map(|member| crate::doctor::slow::was_too_busy(member, members)))
     };
     fn lose_server(case: &mut Case) {
-        case.diagnosed(0).facts.server = Err("no response".to_owned());
+        case.diagnosed(0).facts.server = Err("no response".to_owned().into());
     }
     assert_eq!(asked_again(2, lose_server), [true, false, false]);
     assert!(asked_again(2, |case| case.diagnosed(0).facts.peers[1].rest_error = Some(String::new()))[0]);
@@ -764,17 +766,6 @@ fn an_absent_replica_is_to_be_started() {
 }
 
 #[test]
-fn a_tamada_setting_among_the_parameters_is_one_finding_that_says_how_to_remove_it() {
-    let mut case = Case::healthy();
-    let facts = &mut case.diagnosed(0).facts;
-    facts.restricted.as_mut().unwrap().ignored_settings =
-        vec!["postgresql.parameters.ttl: is a Tamada setting, not a PostgreSQL parameter".to_owned()];
-    facts.unapplied.push("ttl: unrecognized configuration parameter".to_owned());
-    let hints: Vec<_> = case.outcomes().into_iter().filter_map(|outcome| outcome.hint).collect();
-    assert!(matches!(&hints[..], [hint] if hint.ends_with(" -s KEY=")), "{hints:?}");
-}
-
-#[test]
 fn a_setting_that_several_members_report_is_one_finding_with_a_result_for_each() {
     let mut case = Case::healthy();
     for (index, ignored) in [vec!["tll"], vec!["tll", "wachdog"], vec!["tll"]].into_iter().enumerate() {
@@ -868,7 +859,7 @@ fn the_reserve_of_an_upgrade_is_one_warning_with_its_cure() {
         let mut case = Case::healthy();
         case.cluster().keys.upgrade = versioned(tamada_wire::keys::parse_upgrade(key.to_string().as_bytes()).unwrap());
         case.cluster().members[2].status = PeerResponse::Starting;
-        case.diagnosed(2).facts.server = Err("it is not running".to_owned());
+        case.diagnosed(2).facts.server = Err("it is not running".to_owned().into());
         case.diagnosed(0).facts.peers[2].postgres_error = Some("connection refused".to_owned());
         case
     };

@@ -2,7 +2,7 @@
 
 use tamada_wire::integrity::{DEFAULT_FREEZE_AGE, Holder, HolderKind, IdSpace, OldTable, Wraparound};
 
-use super::{Input, OLDER_AGENT, server};
+use super::{Input, Unread, older_agent, server};
 use crate::doctor::finding::{Code, Findings, Severity};
 use crate::doctor::observe::{Diagnosed, MemberFacts};
 
@@ -14,8 +14,8 @@ const MANUAL: &str = "/usr/share/doc/tamada/manual/troubleshoot/wraparound-and-c
 /// PostgreSQL does not show which multixacts a transaction holds back, so one that has been open this long is named.
 const LONG_TRANSACTION_SECONDS: u64 = 3600;
 
-fn ids(member: &Diagnosed) -> Result<&Wraparound, String> {
-    Ok(server(member)?.wraparound.as_ref().ok_or(OLDER_AGENT)?)
+fn ids(member: &Diagnosed) -> Result<&Wraparound, Unread> {
+    server(member)?.wraparound.as_ref().ok_or_else(older_agent)
 }
 
 fn ids_of(member: &MemberFacts) -> Option<&Wraparound> {

@@ -35,7 +35,7 @@ pub fn diagnose(reason: &Reason, view: &View<'_>) -> Option<Diagnosis> {
     if let Some(Text { cause, hint, lasted }) =
         stall::explain(reason, view).filter(|_| code.severity() != Severity::Fatal)
     {
-        let mut diagnosis = Diagnosis { code: Code::Stalled, since: view.now - lasted, cause: Some(cause), hint };
+        let mut diagnosis = Diagnosis { cause: Some(cause), hint, ..Diagnosis::new(Code::Stalled, view.now - lasted) };
         upgrade::add_way_out(&mut diagnosis, view);
         return Some(diagnosis);
     }
@@ -70,11 +70,13 @@ pub fn diagnose(reason: &Reason, view: &View<'_>) -> Option<Diagnosis> {
     };
     let since = text.as_ref().map_or(view.now, |text| view.now - text.lasted);
     let (cause, hint) = text.map_or((None, None), |text| (Some(text.cause), text.hint));
-    let mut diagnosis = Diagnosis { code, since, cause, hint };
+    let mut diagnosis = Diagnosis { cause, hint, ..Diagnosis::new(code, since) };
     waits::add_to(&mut diagnosis, view);
     if !matches!(reason, Reason::PostgresUnresponsive { .. }) {
         add_query_failure(&mut diagnosis, view);
     }
+    diagnosis.checks_dcs = matches!(diagnosis.code, Code::DcsUnreachable | Code::FailsafeLeading)
+        && !matches!(reason, Reason::InitializeWriteFailed { .. });
     upgrade::add_way_out(&mut diagnosis, view);
     Some(diagnosis)
 }

@@ -126,12 +126,13 @@ fn awaited_wal(view: &View<'_>) -> Option<Text> {
             waits("and restore_command has not returned").hint("check that the WAL archive is reachable")
         }
         WalSource::NoUpstream => waits("and has no upstream"),
-        WalSource::Fails(error) => waits(&format!("and a replication connection to the upstream fails: {error}")).hint(
-            match error.contains("password authentication failed") && view.settings.standby_cluster.is_none() {
-                true => "if the password has expired or was changed in SQL: tamadactl password rotate replication",
-                false => "correct the quoted error; PostgreSQL keeps trying",
-            },
-        ),
+        WalSource::Fails { error, is_wrong_password } => waits(&format!(
+            "and a replication connection to the upstream fails: {error}"
+        ))
+        .hint(match *is_wrong_password && view.settings.standby_cluster.is_none() {
+            true => "if the password has expired or was changed in SQL: tamadactl password rotate replication",
+            false => "correct the quoted error; PostgreSQL keeps trying",
+        }),
         WalSource::Available => {
             let slot = source_slot(view).map_or("this member's slot may be missing or in use".to_owned(), |slot| {
                 format!("check that the source has the slot {slot} (primary_slot_name), and that it is not in use")

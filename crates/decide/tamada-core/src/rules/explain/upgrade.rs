@@ -24,6 +24,7 @@ pub(super) fn add_way_out(diagnosis: &mut Diagnosis, view: &View<'_>) {
     let (scope, to) = (&view.me.scope, upgrade.plan.to);
     let can_return = view.cluster().is_some_and(|cluster| cluster.rollback_obstacle().is_none());
     let back = can_return.then(|| format!("; or go back with: tamadactl upgrade {scope} --rollback"));
+    diagnosis.checks_dcs = false;
     diagnosis.hint = Some(format!(
         "the upgrade goes on, with all commits, once version {to} admits clients: follow \
          \"If the new version admits no client\" in /usr/share/doc/tamada/manual/operate/major-upgrade.md{}",

@@ -18,15 +18,35 @@ fn the_leaders_port_counts_as_closed_only_if_no_member_reaches_it() {
 
 #[test]
 fn an_error_that_proves_damage_is_a_finding() {
-    let found = |index, error: &str| {
+    let found = |index, proves_damage| {
         let mut case = Case::healthy();
-        case.diagnosed(index).facts.server = Err(error.to_owned());
+        let error = "invalid page in block 0 (SQLSTATE XX001)".to_owned();
+        case.diagnosed(index).facts.server = Err(Unread { error, proves_damage });
         std::collections::BTreeSet::from_iter(case.findings()).into_iter().collect::<Vec<_>>()
     };
-    let missing = |file| format!("could not open file \"{file}\": No such file or directory (SQLSTATE 58P01)");
-    assert_eq!(found(0, &missing("base/5/2618")), ["critical data-damaged"]);
-    assert_eq!(found(1, "invalid page in block 0 (SQLSTATE XX001)"), ["warning data-damaged"]);
-    assert_eq!(found(0, &missing("$libdir/plugin")), ["unknown not-checked"]);
+    assert_eq!(found(0, true), ["critical data-damaged"]);
+    assert_eq!(found(1, true), ["warning data-damaged"]);
+    assert_eq!(found(0, false), ["unknown not-checked"]);
+}
+
+#[test]
+fn an_unapplied_item_is_judged_by_its_name_and_an_older_agents_sentence_is_only_shown() {
+    let hints = |item: &str, is_named: bool| {
+        let mut case = Case::healthy();
+        let facts = &mut case.diagnosed(0).facts;
+        facts.unapplied.push(format!("{item}: refused"));
+        facts.unapplied_items.extend(is_named.then(|| (item.to_owned(), "refused".to_owned())));
+        if item == "ttl" {
+            let restricted = facts.restricted.as_mut().unwrap();
+            restricted.ignored_settings.push("postgresql.parameters.ttl: is a Tamada setting".to_owned());
+            restricted.misplaced_settings.push(item.to_owned());
+        }
+        Vec::from_iter(case.outcomes().into_iter().filter_map(|outcome| outcome.hint))
+    };
+    // A Tamada setting among the parameters is one finding, which says how to remove it.
+    assert!(matches!(&hints("ttl", true)[..], [hint] if hint.ends_with(" -s KEY=")));
+    assert!(matches!(&hints("slots.etl", true)[..], [hint] if hint.ends_with(" -s slots.etl=")));
+    assert_eq!(hints("slots.etl", false), ["tamadactl why main a"]);
 }
 
 #[test]
@@ -48,6 +68,19 @@ fn a_missing_library_is_critical_only_if_the_leader_needs_it_for_a_database_in_u
     assert_eq!(found(0, &["lacks x"]), ["critical library-missing"]);
     assert_eq!(found(0, &[]), ["warning library-missing"]);
     assert_eq!(found(1, &["lacks x"]), ["warning library-missing"]);
+}
+
+#[test]
+fn a_difference_says_itself_whether_it_is_fatal_and_which_parameter_loads_the_library() {
+    let difference = json!({
+        "code": "library-missing", "text": "lacks x", "affected": [], "affected_count": 1, "is_fatal": true,
+        "loaded_by": "session_preload_libraries",
+    });
+    let mut case = Case::healthy();
+    let comparison = json!({"differences": [difference], "is_pending": false});
+    case.diagnosed(0).facts.equivalence = Some(serde_json::from_value(comparison).unwrap());
+    assert_eq!(case.findings(), ["critical library-missing"]);
+    assert!(case.outcomes().iter().flat_map(|it| &it.hint).any(|hint| hint.contains("-c session_preload_libraries=")));
 }
 
 #[test]
