@@ -11,7 +11,7 @@ use tamada_model::{
     ControlState, JobEnd, KeptCommits, Lineage, POSTGRES_PORT, PgMajor, State, StopMode, Timeline, Upstream,
 };
 use tamada_os::clock::Deadline;
-use tamada_pg_client::{ClientError, dsn};
+use tamada_pg_client::{Client, ClientError, dsn};
 use tamada_process::child::{ChildError, Output};
 use tamada_process::{child, pasteable};
 
@@ -58,14 +58,14 @@ impl Postgres {
         let Some(from) = source(upstream) else {
             return Ok(JobEnd::Deferred("cannot rewind: the upstream has no connection address".to_owned()));
         };
+        let cannot = |why: String| format!("cannot rewind from {}: {why}", from.name);
         if let Some(why) = self.files(|config| Ok(lack_of_space(&config.data_dir))).await? {
             // Partly rewound data is of no use, so it need not wait for space: removing it makes some.
             let is_partial = self.has_marker(Marker::Rewind).await?;
-            let why = format!("cannot rewind from {}: {why}", from.name);
-            return Ok(if is_partial { JobEnd::Failed(why) } else { JobEnd::Deferred(why) });
+            return Ok(if is_partial { JobEnd::Failed(cannot(why)) } else { JobEnd::Deferred(cannot(why)) });
         }
         if let Err(error) = self.0.archiver.has_unarchived_wal().await {
-            return Ok(JobEnd::Deferred(format!("cannot rewind from {}: {}", from.name, error.with_causes())));
+            return Ok(JobEnd::Deferred(cannot(error.with_causes())));
         }
         match handle.cancel.unless_cancelled(async { Ok(self.0.histories.differs_before_fork(upstream).await) }).await?
         {
@@ -76,7 +76,7 @@ impl Postgres {
         if self.0.process.discover().await?.is_some() {
             // Keep the server running for read-only clients until the source is usable.
             if let Err(why) = self.check_source(&from, upstream, source_has_checkpointed).await {
-                return Ok(JobEnd::Deferred(format!("cannot rewind from {}: {why}", from.name)));
+                return Ok(JobEnd::Deferred(cannot(why)));
             }
             if let Some(why) = self.missing_privilege(&from, upstream).await {
                 return Ok(JobEnd::Failed(why));
@@ -85,7 +85,7 @@ impl Postgres {
         }
         self.archive_ready(handle).await;
         if let Err(error) = self.move_unsaved_wal(handle).await {
-            return Ok(JobEnd::Deferred(format!("cannot rewind from {}: {}", from.name, error.with_causes())));
+            return Ok(JobEnd::Deferred(cannot(error.with_causes())));
         }
         if let Err(why) = self.check_source(&from, upstream, source_has_checkpointed).await {
             tracing::warn!("Can not use {} for rewind: {why}", from.name);
@@ -179,11 +179,15 @@ impl Postgres {
         Ok(())
     }
 
+    async fn connect_to_source(&self, from: &UpstreamMember, upstream: &Upstream) -> Result<Client, PgError> {
+        let (host, port) = self.0.histories.resolve_host(upstream).await.unwrap_or((from.host.clone(), from.port));
+        self.0.connector.connect_to(&host, port).await
+    }
+
     /// Calls the functions that pg_rewind needs on the source. pg_rewind itself first calls the last one when it has
     /// already emptied files, so that a refusal would ruin the data.
     async fn missing_privilege(&self, from: &UpstreamMember, upstream: &Upstream) -> Option<String> {
-        let (host, port) = self.0.histories.resolve_host(upstream).await.unwrap_or((from.host.clone(), from.port));
-        let error = self.0.connector.connect_to(&host, port).await.ok()?.query(REWIND_CALLS).await.err()?;
+        let error = self.connect_to_source(from, upstream).await.ok()?.query(REWIND_CALLS).await.err()?;
         matches!(&error, ClientError::Refused { sqlstate, .. } if sqlstate == INSUFFICIENT_PRIVILEGE)
             .then(|| format!("{} refuses the rewind user: {error}", from.name))
     }
@@ -201,8 +205,7 @@ impl Postgres {
     /// pg_rewind sets the minimum recovery point to the source's insert position. At the start of a WAL page or segment,
     /// that position lies behind the page header, beyond the last record of an idle primary.
     async fn write_wal_record(&self, from: &UpstreamMember, upstream: &Upstream) -> Result<(), PgError> {
-        let (host, port) = self.0.histories.resolve_host(upstream).await.unwrap_or((from.host.clone(), from.port));
-        let mut client = self.0.connector.connect_to(&host, port).await?;
+        let mut client = self.connect_to_source(from, upstream).await?;
         // Any role may take a transaction ID, and a transaction that has one writes a commit record.
         client.query("SET synchronous_commit TO local; SELECT pg_catalog.txid_current()").await?;
         Ok(())
@@ -296,8 +299,7 @@ impl Postgres {
     ) -> Result<(), String> {
         let inaccessible = |error: PgError| format!("not accessible or not healthy: {}", error.with_causes());
         let result = async {
-            let (host, port) = self.0.histories.resolve_host(upstream).await.unwrap_or((from.host.clone(), from.port));
-            let mut client = self.0.connector.connect_to(&host, port).await?;
+            let mut client = self.connect_to_source(from, upstream).await?;
             if client.query_row("SELECT pg_is_in_recovery()").await?.boolean(0) {
                 return Ok(Err("is_in_recovery=true".to_owned()));
             }
@@ -314,7 +316,7 @@ impl Postgres {
 
     /// `pg_control` of a newly promoted primary shows the new timeline only after a checkpoint. Before that, pg_rewind
     /// would see the old timeline and do nothing.
-    async fn ensure_checkpoint(&self, client: &mut tamada_pg_client::Client) -> Result<Result<(), String>, PgError> {
+    async fn ensure_checkpoint(&self, client: &mut Client) -> Result<Result<(), String>, PgError> {
         let config = self.config();
         if rewind_credentials(&config).username == config.superuser.username {
             client.timeout = None;
