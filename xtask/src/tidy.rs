@@ -10,6 +10,7 @@ mod figures;
 mod lines;
 mod lints;
 mod manual;
+mod sentences;
 mod tree;
 
 use std::path::Path;
@@ -49,7 +50,7 @@ impl fmt::Display for Violation {
 
 type Check = fn(&Tree) -> Vec<Violation>;
 
-const CHECKS: &[Check] = &[lines::check, lints::check, docs::check, cases::check];
+const CHECKS: &[Check] = &[lines::check, lints::check, docs::check, cases::check, sentences::check];
 
 pub fn run(root: &Path) -> ExitCode {
     match check_all(root) {

@@ -17,14 +17,13 @@ struct Figures {
 }
 
 pub fn table(tree: &Tree) -> String {
-    let test_modules: Vec<String> = tree.files("crates/", ".rs").flat_map(test_modules).collect();
+    let is_shipped = shipped_files(tree);
     let mut crates: BTreeMap<&str, Figures> = BTreeMap::new();
     for (path, text) in tree.files("crates/", ".rs") {
-        let [_, _, name, folder, ..] = path.split('/').collect::<Vec<_>>()[..] else { continue };
-        let is_in = |module: &String| path.strip_prefix(module).is_some_and(|rest| rest.starts_with(['.', '/']));
+        let [_, _, name, _, ..] = path.split('/').collect::<Vec<_>>()[..] else { continue };
         let figures = crates.entry(name).or_default();
         figures.ignore_marks += text.lines().filter(|line| line.trim_start().starts_with("#[ignore")).count();
-        if folder == "src" && !FOR_DEVELOPMENT.contains(&name) && !test_modules.iter().any(is_in) {
+        if is_shipped(path) {
             figures.shipped_lines += lines_outside_tests(text);
         }
     }
@@ -39,6 +38,16 @@ pub fn table(tree: &Tree) -> String {
     table
 }
 
+/// Returns the test of whether a package has the code of a file.
+pub fn shipped_files(tree: &Tree) -> impl Fn(&str) -> bool {
+    let test_modules: Vec<String> = tree.files("crates/", ".rs").flat_map(test_modules).collect();
+    move |path| {
+        let [_, _, name, folder, ..] = path.split('/').collect::<Vec<_>>()[..] else { return false };
+        let is_in = |module: &String| path.strip_prefix(module).is_some_and(|rest| rest.starts_with(['.', '/']));
+        folder == "src" && !FOR_DEVELOPMENT.contains(&name) && !test_modules.iter().any(is_in)
+    }
+}
+
 /// The paths, without `.rs`, of the modules in other files that this one declares for tests only.
 fn test_modules((path, text): (&str, &str)) -> Vec<String> {
     let parent = ["/lib.rs", "/main.rs", "/mod.rs", ".rs"].iter().find_map(|ending| path.strip_suffix(ending));
@@ -47,15 +56,19 @@ fn test_modules((path, text): (&str, &str)) -> Vec<String> {
     names.map(|name| format!("{}/{name}", parent.unwrap_or(path))).collect()
 }
 
-/// Empty lines and comments do not count. rustfmt ends an item of the top level with a line that is not indented.
+/// Empty lines and comments do not count.
 fn lines_outside_tests(text: &str) -> usize {
-    let (mut count, mut is_in_test) = (0, false);
-    for line in text.lines() {
-        is_in_test |= line == TEST_ONLY;
-        count += usize::from(!is_in_test && !line.is_empty() && !line.trim_start().starts_with("//"));
-        is_in_test &= line.starts_with(' ') || !line.ends_with(['}', ';']);
-    }
-    count
+    outside_tests(text).filter(|(_, line)| !line.is_empty() && !line.trim_start().starts_with("//")).count()
+}
+
+/// Each line with its index. rustfmt ends an item of the top level with a line that is not indented.
+pub fn outside_tests(text: &str) -> impl Iterator<Item = (usize, &str)> {
+    let mut is_in_test = false;
+    text.lines().enumerate().filter(move |(_, line)| {
+        let is_left_out = is_in_test || *line == TEST_ONLY;
+        is_in_test = is_left_out && (line.starts_with(' ') || !line.ends_with(['}', ';']));
+        !is_left_out
+    })
 }
 
 #[cfg(test)]

@@ -103,9 +103,9 @@ fn pooler_remedy(pooler: &Pooler, error: &ConsoleError) -> String {
     }
 }
 
-/// PgBouncer passes PostgreSQL's message on, without its SQLSTATE.
 fn lookup_remedy(name: &str, error: &ConsoleError) -> String {
     let (why, role) = (error.to_string(), lookup_role(name));
+    // Reads PostgreSQL's message, which PgBouncer passes on without its SQLSTATE.
     if why.contains("pg_hba.conf") {
         let source = hba::refused_address(&why);
         format!("run `tamadactl hba add 'hostssl all {role} {source} scram-sha-256'`; the applications need a rule too")
@@ -122,7 +122,6 @@ fn lookup_remedy(name: &str, error: &ConsoleError) -> String {
     }
 }
 
-/// PgBouncer's errors differ only in their text.
 fn remedy(error: &ConsoleError) -> &'static str {
     const NOT_ADMIN: &str = "add that user to admin_users in pgbouncer.ini, and reload PgBouncer";
     match error {
@@ -132,6 +131,7 @@ fn remedy(error: &ConsoleError) -> &'static str {
             "list each process in pgbouncer.consoles by an address of its own, not by one that a load balancer or \
              so_reuseport shares"
         }
+        // Reads PgBouncer's errors, which differ only in their text.
         ConsoleError::Refused(why) if why.contains("not allowed") => NOT_ADMIN,
         ConsoleError::Refused(why) if why.contains("no such user") => "add that user to PgBouncer's auth_file",
         ConsoleError::Refused(why) if why.contains("authentication failed") || why.contains("password") => {

@@ -61,6 +61,7 @@ pub struct Context {
 
 /// The agents' hints say `tamadactl`, and one output should not have two names for it.
 fn name_in_hints(prog: &str) -> &str {
+    // Reads the name under which the program was called.
     if prog.ends_with(" ctl") { "tamadactl" } else { prog }
 }
 

@@ -143,6 +143,7 @@ pub fn pgbackrest_remedy(error: &str) -> Option<String> {
     if let Some((_, remedy)) = REMEDIES.iter().find(|(quote, _)| error.contains(quote)) {
         return Some((*remedy).to_owned());
     }
+    // Reads pgBackRest's error, which has the path only in its text.
     let path =
         error.split_once("[13] Permission denied")?.0.rsplit('\'').nth(1).filter(|path| path.starts_with('/'))?;
     // Only an info file shows where the repository begins, and a recursive chown must not reach beyond it.

@@ -157,6 +157,7 @@ impl NodeStatuses {
                 };
                 (!status.quorum).then(|| problem.to_owned())
             }
+            // Reads an error of the peer protocol, which is a text, only so that the address is not printed twice.
             (None, Some(Err(error))) => Some(error.to_string().trim_start_matches(&format!("{address}: ")).to_owned()),
             (None, None) => Some("it was not queried".to_owned()),
         }
@@ -165,7 +166,7 @@ impl NodeStatuses {
     /// What to do about the problem of a node, if it is not a lost majority.
     pub fn remedy_for(&self, address: &str) -> Option<&'static str> {
         let Some(status) = self.responses().find(|status| status.address == address) else {
-            // The store's client passes on the words of rustls.
+            // Reads the words of rustls, which the store's client passes on.
             let is_wrong_host = self.problem_of(address)?.contains("not valid for name");
             let is_refused = matches!(self.by_address.get(address), Some(Err(StoreError::Refused(_))));
             let refused = is_refused.then_some("this node runs; fix the cause that the error names");

@@ -40,12 +40,14 @@ impl Recovered {
 
     /// PostgreSQL's own reason, and what was appended to it.
     pub fn split(reason: &str) -> (&str, Option<Self>) {
+        // Reads the stored history. Patroni's format has only the reason for these facts.
         let parts = reason.rsplit_once("; ").and_then(|(own, rest)| Some((own, Self::parse(rest)?)));
         parts.map_or((reason, None), |(own, recovered)| (own, Some(recovered)))
     }
 
     pub fn parse(text: &str) -> Option<Self> {
         let (text, is_short) = text.strip_suffix(SHORT).map_or((text, false), |text| (text, true));
+        // Reads the stored history.
         let (kind, time) = text.split_once(", last commit ")?;
         let kind = [RecoveryKind::PointInTime, RecoveryKind::Bootstrap].into_iter().find(|it| it.text() == kind)?;
         Some(Self { kind, last_commit: (time != UNKNOWN).then(|| time.to_owned()), is_short })

@@ -272,6 +272,7 @@ pub fn add_to(root: Command, prog: &str) -> Command {
 /// user's own configuration file and variables.
 fn with_name(command: Command, prog: &str) -> Command {
     let mut footer = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+    // Reads the examples as a template, in which the program's name is the placeholder.
     if prog == "patronictl" {
         footer = footer.replace("sudo tamadactl ", "tamadactl ");
     }

@@ -66,6 +66,7 @@ async fn read_sql(ctx: &mut Context, args: &Args) -> Result<String, Failure> {
     };
     text.map_err(|error| {
         let error = error.to_string();
+        // Reads the standard library's text, to print the system's alone as patronictl does.
         let reason = error.split(" (os error").next().unwrap_or_default();
         Failure::Usage(format!("Error: Invalid value for '--file': '{path}': {reason}"))
     })

@@ -429,6 +429,7 @@ async fn request(ctx: &Context, named: &NamedCluster, plan: &Plan) -> Result<Res
     }
     let response = ctx.call(name, member, routes::Switchover::request(&body).within(timeout)).await?;
     // Old Patroni versions have `/failover` but no `/switchover`.
+    // Reads Patroni's reply, which has no code of its own.
     let unsupported = response.status == 501 && response.text().contains("Server does not support this operation");
     if unsupported { failover().await } else { Ok(response) }
 }

@@ -61,6 +61,7 @@ pub fn with_group_option(text: &str, group: Option<i64>) -> Cow<'_, str> {
 
 /// The command with which the text begins, if it needs the option.
 fn command(text: &str) -> Option<&'static str> {
+    // Reads a command line, which may come from an older agent or a stored event, and has no other form there.
     let clause = text.split(['\n', '`', ';', '"', '\\']).next()?.split("ctl ").next()?;
     let is_named = |command: &&str| {
         clause.strip_prefix(command).is_some_and(|rest| !rest.starts_with(|c: char| c.is_alphanumeric() || c == '-'))

@@ -25,6 +25,7 @@ fn entry(entry: &HistoryEntry) -> Value {
 
 /// PostgreSQL's reason and the loss. `None` unless writing them gives `text` again, so that unknown text is preserved.
 pub(crate) fn split_loss(text: &str, timeline: u32) -> Option<(&str, Loss)> {
+    // Reads the stored history. Patroni's format has only the reason for these facts.
     let potential = text.rsplit_once("; may have lost what ");
     let potential = potential.and_then(|(reason, rest)| Some((reason, Loss::Potential(parse_potential(rest)?))));
     let actual = text.rsplit_once("; lost ").and_then(|(reason, rest)| match rest {
@@ -35,6 +36,7 @@ pub(crate) fn split_loss(text: &str, timeline: u32) -> Option<(&str, Loss)> {
 }
 
 fn parse_potential(text: &str) -> Option<PotentialLoss> {
+    // Reads the stored history.
     let (writer, rest) = text.rsplit_once(" after ")?;
     let (from, bytes) = rest.trim_end_matches(" bytes or more").split_once(", ").unwrap_or((rest, "0"));
     let (leader, from) = (writer.strip_suffix(" wrote").map(MemberName::from), Lsn::parse(from)?);
@@ -42,6 +44,7 @@ fn parse_potential(text: &str) -> Option<PotentialLoss> {
 }
 
 fn parse_discarded(text: &str, timeline: Timeline) -> Option<Discarded> {
+    // Reads the stored history.
     let (from, to) = text.split_once(" from ")?.1.split_once(" to ")?;
     let transactions = text.split_once(" transaction").and_then(|(count, _)| count.parse().ok());
     Some(Discarded { timeline, from: Lsn::parse(from)?, to: Lsn::parse(to)?, transactions })

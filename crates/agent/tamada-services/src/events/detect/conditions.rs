@@ -292,7 +292,7 @@ fn failover(found: &mut Findings<'_>, cluster: &Cluster, redundancy: &Redundancy
                 || cluster.members.values().any(|member| is_busy(member));
             let delay = if is_planned { MAINTENANCE } else { DEGRADED };
             let delay = if found.open(Kind::FailoverImpossible, None).is_empty() { delay } else { ENDED };
-            // The leader is named before the colon.
+            // Reads a stored event, which names the leader only in its text, before the colon.
             let covers = |open: &Event| open.text.split(": ").next() == message.split(": ").next();
             found.holds_unless(Kind::FailoverImpossible, None, delay, format_args!("{message}"), covers);
         }

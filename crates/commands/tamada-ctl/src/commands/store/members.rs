@@ -43,7 +43,7 @@ pub async fn remove(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let given = address(args);
     let may_be_meant = |node: &MemberStatus| {
         node.address == given
-            || node.address.starts_with(&format!("{given}:"))
+            || node.address.strip_prefix(&given).is_some_and(|port| port.starts_with(':'))
             || node.name.as_ref().map_or(!given.contains(':'), |name| name.to_lowercase() == given)
     };
     if ctx.is_strict() && !members(&nodes).iter().any(may_be_meant) && !is_invited(&nodes, &given) {
