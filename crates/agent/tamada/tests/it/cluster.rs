@@ -21,9 +21,9 @@ use tamada_testing::free_port;
 use crate::dcs::{DcsKind, TestDcs};
 pub use crate::processes::signal;
 use crate::processes::{children, is_gone, processes_in};
-use crate::shared;
 use crate::testbed::Testbed;
 use crate::testbed::machine::Machine;
+use crate::{shared, sql};
 
 /// The timeout of every wait. It is generous, so that a busy machine does not fail a test.
 pub const LIMIT: Duration = Duration::from_secs(120);
@@ -141,7 +141,7 @@ pub fn poll_for<T>(limit: Duration, mut check: impl FnMut() -> Option<T>) -> Opt
         if found.is_some() || start.elapsed() >= limit {
             return found;
         }
-        // A check that starts psql or `doctor` would otherwise take most of a core. Short waits and cheap checks stay prompt.
+        // A check that opens a session or starts `doctor` would otherwise take most of a core. Short waits and cheap checks stay prompt.
         let pause = (began.elapsed() * 4).min(start.elapsed() / 4);
         std::thread::sleep(pause.clamp(Duration::from_millis(20), Duration::from_secs(2)));
     }
@@ -627,17 +627,10 @@ impl TestCluster {
         });
     }
 
-    /// Panics after [`LIMIT`]. `statement_timeout` does not make a commit fail that waits for a standby.
-    pub fn sql(&self, index: usize, sql: &str) -> Result<String, String> {
-        let (host, port) = (self.testbed.address(index), self.members[index].postgres.to_string());
-        let mut psql = Command::new("timeout");
-        psql.args(["--foreground", &LIMIT.as_secs().to_string()]).arg(pg_bin().join("psql"));
-        psql.args(["-h", &host, "-p", &port, "-U", "postgres", "-d", "postgres", "-AtXqc", sql]);
-        psql.env("PGCONNECT_TIMEOUT", "30");
-        let out = self.client_machine().run_blocking(move || psql.output()).expect("timeout is installed");
-        assert_ne!(out.status.code(), Some(124), "timed out after {LIMIT:?}: {sql}");
-        let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).trim().to_owned();
-        if out.status.success() { Ok(text(out.stdout)) } else { Err(text(out.stderr)) }
+    /// See [`sql::run`].
+    pub fn sql(&self, index: usize, statements: &str) -> Result<String, String> {
+        let (host, port) = (self.testbed.address(index), self.members[index].postgres);
+        sql::run(self.client_machine(), &format!("host={host} port={port} user=postgres dbname=postgres"), statements)
     }
 
     /// Runs `tamadactl` with this member's configuration, and returns its output and exit code.

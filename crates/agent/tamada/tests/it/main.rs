@@ -74,6 +74,7 @@ mod reverted;
 mod router;
 mod shared;
 mod slots;
+mod sql;
 mod stalled_replica;
 mod stalls;
 mod standby_cluster;

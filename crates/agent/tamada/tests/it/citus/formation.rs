@@ -1,7 +1,6 @@
 //! A Citus formation for tests, with the distributed table `t`, and a client that writes to it.
 
 use std::fs;
-use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -9,7 +8,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::stand_in;
-use crate::cluster::{LIMIT, TestCluster, pg_bin, wait};
+use crate::cluster::{TestCluster, pg_bin, wait};
 
 /// As the manual advises. Otherwise Citus sends no metadata while it waits for a host that has gone silent.
 const NODE_CONNINFO: &str = "sslmode=require tcp_user_timeout=10000 keepalives_idle=5 keepalives_interval=2";
@@ -57,13 +56,7 @@ impl Formation {
     }
 
     pub fn sql(&self, member: usize, sql: &str) -> Result<String, String> {
-        let mut psql = Command::new("timeout");
-        psql.args(["--foreground", &LIMIT.as_secs().to_string()]).arg(pg_bin().join("psql"));
-        psql.args(["-d", &self.conninfo(member), "-AtXqc", sql]);
-        let out = self.cluster.client_machine().run_blocking(move || psql.output()).unwrap();
-        assert_ne!(out.status.code(), Some(124), "timed out: {sql}");
-        let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).trim().to_owned();
-        if out.status.success() { Ok(text(out.stdout)) } else { Err(text(out.stderr)) }
+        crate::sql::run(self.cluster.client_machine(), &self.conninfo(member), sql)
     }
 
     /// Waits until the first primary has exactly these rows, and the secondaries could take over.
