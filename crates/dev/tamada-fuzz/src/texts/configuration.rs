@@ -78,7 +78,7 @@ fn yaml_files() -> Vec<Vec<u8>> {
     let loaded = cases(include_str!("../../../../base/tamada-config/tests/it/golden/load.txt")).map(|(input, _)| input);
     let dumped =
         cases(include_str!("../../../../base/tamada-config/tests/it/golden/dump.txt")).map(|(_, output)| output);
-    let others = ["{listen: :8008}", "[&a [x, x], &b [*a, *a], &c {k: [*b, *b]}, {<<: [*c, *c]}]"];
+    let others = ["{listen:[8008]}", "[&a [x, x], &b [*a, *a], &c {k: [*b, *b]}, {<<: [*c, *c]}]"];
     let utf16 = "\u{feff}name: ä\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
     loaded.chain(dumped).chain(others).map(Vec::from).chain([utf16]).collect()
 }
