@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use serde_json::Value;
-use tamada_config::dynamic::{Resolved, in_force, review_change};
+use tamada_config::dynamic::{PROTECTIONS, Resolved, in_force, review_change};
 use tamada_dcs::{Dcs, WriteResult};
 use tamada_diagnose::Unfenced;
 use tamada_model::{Document, FailoverRequest, Reply, Request, Versioned, document};
@@ -93,7 +93,11 @@ async fn patch_config(store: &dyn Dcs, dcs: &str, patch: &Document, timeout: Dur
 async fn put_config(store: &dyn Dcs, dcs: &str, config: &Document, timeout: Duration) -> Reply {
     let current = current_config(store, timeout).await;
     let before = current.as_ref().map(|current| current.value.clone()).unwrap_or_default();
-    let Resolved { to_store, warnings, .. } = review_change(&before, config, dcs);
+    let mut after = config.clone();
+    for (key, value) in before.iter().filter(|(key, _)| PROTECTIONS.contains(&key.as_str())) {
+        after.entry(key).or_insert_with(|| value.clone());
+    }
+    let Resolved { to_store, warnings, .. } = review_change(&before, &after, dcs);
     let warnings = [unfenced(store, &before, &to_store, timeout).await, warnings].concat();
     let wanted = Value::Object(to_store.clone());
     let same = current.as_ref().is_some_and(|current| document::same(&Value::Object(current.value.clone()), &wanted));

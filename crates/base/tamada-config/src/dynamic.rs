@@ -8,6 +8,16 @@ pub use crate::last_valid::{LAST_VALID, Resolved, in_force, resolve};
 use crate::rows::{key, row};
 use crate::{check, effective, keys, timing};
 
+/// The keys that protect data or access. A replacement of the whole configuration keeps those that it omits, because
+/// a file that was written for every day does not know of them.
+pub const PROTECTIONS: [&str; 5] =
+    [key!("on_hold"), key!("subscriptions"), key!("isolated"), key!("vip_withheld"), key!("private_api")];
+
+/// Whether the REST API needs a password or a certificate for reads.
+pub fn is_api_private(in_force: &Document) -> bool {
+    row!("private_api").flag(in_force)
+}
+
 /// The settings of a member whose own file overrides nothing, and the warnings about adjusted timeouts. `dcs` is the
 /// name of the DCS section.
 pub fn shared_settings(in_force: &Document, dcs: &str) -> (Settings, Vec<String>) {

@@ -56,7 +56,7 @@ fn an_invalid_dynamic_value_is_skipped_alike_by_old_and_new_members() {
     cluster.wait_for_cluster(1);
 
     let header = format!("tamada-warning: dynamic configuration: {warning}\r\n");
-    let response = change_config(&cluster, "PATCH", r#"{"pause": true}"#);
+    let response = change_config(&cluster, "PATCH", r#"{"pause": true, "vip_withheld": "a test"}"#);
     assert!(response.to_lowercase().contains(&header), "{response}");
     for member in 0..2 {
         wait("the member pauses", || (cluster.status(member)?["pause"] == true).then_some(()));
@@ -64,6 +64,7 @@ fn an_invalid_dynamic_value_is_skipped_alike_by_old_and_new_members() {
     let response =
         change_config(&cluster, "PUT", r#"{"ttl": "30s", "loop_wait": 1, "retry_timeout": 5, "pause": true}"#);
     assert!(response.to_lowercase().contains(&header), "{response}");
+    assert!(response.contains("vip_withheld"), "a protection that the body omits stays: {response}");
 }
 
 #[test]

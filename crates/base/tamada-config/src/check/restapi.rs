@@ -20,7 +20,7 @@ pub fn restapi(effective: &Document, dynamic: &Document) -> RestApiConfig {
         listen,
         authentication: basic_auth(effective, "restapi"),
         second_password: None,
-        is_private: row!("private_api").flag(dynamic),
+        is_private: crate::dynamic::is_api_private(dynamic),
         allowlist: scalars(effective, key!("restapi.allowlist")).unwrap_or_default(),
         allowlist_include_members: row!("restapi.allowlist_include_members").flag(effective),
         http_extra_headers: text_entries(effective, key!("restapi.http_extra_headers")),

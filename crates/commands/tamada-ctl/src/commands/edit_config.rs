@@ -168,7 +168,9 @@ async fn changed(
     if let Some(file) = args.text(REPLACE) {
         let document = read(ctx, file, mapping).await?;
         // A scheduled run with a file from git must not turn failover on during maintenance.
-        after.retain(|key, _| key == "pause" && ctx.is_strict());
+        after.retain(|key, _| {
+            key == "pause" && ctx.is_strict() || tamada_config::dynamic::PROTECTIONS.contains(&key.as_str())
+        });
         document::patch(&mut after, &document);
         document::patch(&mut given, &document);
     }
