@@ -72,6 +72,18 @@ pub struct Restored {
     pub roles: Option<RoleNames>,
 }
 
+/// The configuration for the repository's record. A list in the primary's own `file` replaces the cluster's, which may
+/// admit more.
+pub fn with_rules_in_force(dynamic: &Document, file: &Document) -> Document {
+    let mut recorded = dynamic.clone();
+    for list in [RULES, key!("postgresql.pg_hba_primary")] {
+        if let Some(rules) = at(file, list) {
+            set(&mut recorded, list, rules.clone());
+        }
+    }
+    recorded
+}
+
 /// `file` is this member's configuration, and `initial` its `bootstrap.dcs`.
 pub fn restore(file: &Document, initial: &Document, source: &Source, stanza: &str, former: Former) -> Restored {
     let of_file = PURPOSES
@@ -290,6 +302,14 @@ mod tests {
             let rules = as_on_the_original(rule, &["10.0.0.0/24".to_owned()]);
             assert_eq!(rules.iter().map(|rule| rule.split(' ').nth(3).unwrap()).collect::<Vec<_>>(), networks);
         }
+    }
+
+    #[test]
+    fn the_record_has_the_list_that_replaces_the_clusters() {
+        let with = |rule: &str| json!({"postgresql": {"pg_hba": [rule]}}).as_object().cloned().unwrap();
+        let (wide, narrow) = (with("host all all 10.0.0.0/8 md5"), with("host all all 10.1.0.0/16 md5"));
+        assert_eq!(with_rules_in_force(&wide, &narrow), narrow);
+        assert_eq!(with_rules_in_force(&wide, &Document::new()), wide);
     }
 
     #[test]

@@ -423,7 +423,7 @@ fn record(
         leader: writer(&report.name, &postgres.connect_address.0),
         history,
         roles: logins.map(|login| login?.username.clone()),
-        configuration: layers.dynamic.clone(),
+        configuration: tamada_config::restored::with_rules_in_force(&layers.dynamic, layers.local.document()),
         written_at: clock::now().wall,
     }
 }
