@@ -43,6 +43,7 @@ pub struct Client {
 #[derive(Clone, Debug)]
 struct State {
     authentication: Option<BasicAuth>,
+    reads_are_public: bool,
     tls: Reloading<TlsClient>,
     /// The connections of [`Client::poll`], which were made with `tls`.
     pool: Arc<Pool>,
@@ -55,8 +56,16 @@ pub struct Call {
     pub url: String,
     /// Sent as JSON.
     pub body: Option<String>,
-    /// Whether `ctl.authentication` is sent with it.
-    pub has_password: bool,
+    pub password: Password,
+}
+
+/// When `ctl.authentication` is sent with a request.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub enum Password {
+    Never,
+    /// Unless [`CtlConfig::reads_are_public`]. Without TLS, each request that has it shows it to the network.
+    IfPrivate,
+    Always,
 }
 
 impl Default for Client {
@@ -79,7 +88,8 @@ impl Client {
 
     fn build(config: &CtlConfig, is_agent: bool) -> Self {
         let tls = Reloading::lazy(client_options(config, is_agent));
-        let state = State { authentication: config.authentication.clone(), tls, pool: Arc::default() };
+        let (authentication, reads_are_public) = (config.authentication.clone(), config.reads_are_public);
+        let state = State { authentication, reads_are_public, tls, pool: Arc::default() };
         Self { state: Arc::new(Mutex::new(state)), is_agent, scope: None, session: None, polls: Arc::default() }
     }
 
@@ -93,7 +103,7 @@ impl Client {
     pub fn configure(&self, config: &CtlConfig) {
         let options = client_options(config, self.is_agent);
         let mut state = locked(&self.state);
-        state.authentication = config.authentication.clone();
+        (state.authentication, state.reads_are_public) = (config.authentication.clone(), config.reads_are_public);
         if *state.tls.options() != options {
             (state.tls, state.pool) = (Reloading::lazy(options), Arc::default());
         }
@@ -106,12 +116,13 @@ impl Client {
     }
 
     pub async fn get(&self, url: &str, timeout: Duration) -> Result<Response, CallError> {
-        self.send(Call { method: Method::GET, url: url.to_owned(), body: None, has_password: false }, timeout).await
+        self.send(Call { method: Method::GET, url: url.to_owned(), body: None, password: Password::Never }, timeout)
+            .await
     }
 
-    /// Like [`Client::get`], with the password, for a URL that should lead to this member.
+    /// Like [`Client::get`], with the password of a private API, for a URL that should lead to this member.
     pub async fn get_from(&self, name: &MemberName, url: &str, timeout: Duration) -> Result<Response, CallError> {
-        let call = Call { method: Method::GET, url: url.to_owned(), body: None, has_password: true };
+        let call = Call { method: Method::GET, url: url.to_owned(), body: None, password: Password::IfPrivate };
         self.send_to(name, call, timeout).await
     }
 
@@ -144,11 +155,16 @@ impl Client {
     }
 
     async fn send_with(&self, mut headers: HeaderMap, call: Call, timeout: Duration) -> Result<Response, CallError> {
-        let State { authentication, tls, .. } = locked(&self.state).clone();
+        let State { authentication, reads_are_public, tls, .. } = locked(&self.state).clone();
         if call.body.is_some() {
             headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         }
-        if let Some(value) = authentication.filter(|_| call.has_password).and_then(|auth| basic(&auth)) {
+        let has_password = match call.password {
+            Password::Never => false,
+            Password::IfPrivate => !reads_are_public,
+            Password::Always => true,
+        };
+        if let Some(value) = authentication.filter(|_| has_password).and_then(|auth| basic(&auth)) {
             headers.insert(AUTHORIZATION, value);
         }
         let body = call.body.unwrap_or_default().into();

@@ -238,7 +238,8 @@ impl Context {
 
     /// The password may be rotated while a command runs.
     fn prepare_client(&mut self, scope: &str, cluster: &Cluster) -> Result<(), Failure> {
-        let ctl = tamada_diagnose::secrets::in_dcs(self.setup.local(), cluster).applied_to(self.setup.ctl()?);
+        let of_file = self.setup.ctl()?;
+        let ctl = tamada_diagnose::secrets::ctl_for(self.setup.local(), cluster, of_file);
         let client = self.client.take().unwrap_or_else(|| Client::new(&ctl));
         self.client.insert(client.in_scope(scope)).configure(&ctl);
         Ok(())

@@ -28,11 +28,10 @@ impl Target {
     pub(crate) async fn read(&self, timeout: Duration) -> Result<NamedCluster, DcsError> {
         let read = self.dcs.read(timeout).await;
         if let Some((local, ctl)) = &self.credentials {
-            let secrets = match &read {
-                Ok(cluster) => secrets::in_dcs(local, cluster),
-                Err(_) => secrets::on_this_host(local).await,
-            };
-            self.client.configure(&secrets.applied_to(ctl.clone()));
+            self.client.configure(&match &read {
+                Ok(cluster) => secrets::ctl_for(local, cluster, ctl.clone()),
+                Err(_) => secrets::on_this_host(local).await.applied_to(ctl.clone()),
+            });
         }
         let cluster = read?;
         Ok(NamedCluster { scope: self.scope.clone(), group: self.group, cluster })

@@ -373,6 +373,8 @@ pub enum VerifyClient {
 pub struct CtlConfig {
     /// `ctl.authentication`, else `restapi.authentication`.
     pub authentication: Option<BasicAuth>,
+    /// The cluster is known not to have `private_api`, so a read need not expose the password.
+    pub reads_are_public: bool,
     pub insecure: bool,
     pub tls: TlsFiles,
     pub keyfile_password: Option<Secret>,

@@ -13,7 +13,7 @@ use tamada_os::locked;
 use tokio::task::JoinSet;
 use tracing::{info, warn};
 
-use super::{Call, Client};
+use super::{Call, Client, Password};
 use crate::routes;
 
 /// Patroni's default `loop_wait`, and so how often it logs a member's response.
@@ -84,7 +84,8 @@ impl Client {
         let mut requests = JoinSet::new();
         for (name, api_url) in members {
             let (client, name, body) = (self.clone(), name.clone(), body.clone());
-            let call = Call { method: Method::POST, url: failsafe_url(api_url), body: Some(body), has_password: true };
+            let call =
+                Call { method: Method::POST, url: failsafe_url(api_url), body: Some(body), password: Password::Always };
             requests.spawn(async move {
                 let reply = client.send_failsafe_to(&name, call, timeout).await;
                 (name, reply)

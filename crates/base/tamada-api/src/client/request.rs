@@ -8,7 +8,7 @@ use serde_json::Value;
 use tamada_wire::rest::MemberStatus;
 
 use super::member::endpoint;
-use super::{Call, CallError, Response};
+use super::{Call, CallError, Password, Response};
 use crate::routes::{Body, Kind, Route};
 
 /// The error says what is wrong with the body.
@@ -86,7 +86,12 @@ impl<R> Request<R> {
     /// `None` if `api_url` is no URL.
     pub fn to(&self, api_url: &str) -> Option<Call> {
         let Route { method, path, kind, .. } = self.route.clone();
-        Some(Call { method, url: endpoint(api_url, path)?, body: self.body.clone(), has_password: kind != Kind::Open })
+        let password = match kind {
+            Kind::Open => Password::Never,
+            Kind::Filtered | Kind::Private => Password::IfPrivate,
+            Kind::Protected | Kind::Change => Password::Always,
+        };
+        Some(Call { method, url: endpoint(api_url, path)?, body: self.body.clone(), password })
     }
 
     /// The reply in the response, or why there is none.
@@ -147,12 +152,12 @@ mod tests {
 
     #[test]
     fn only_an_open_route_gets_no_password() {
-        let has_password = |request: Request<Value>| request.to("http://a/patroni").expect("a URL").has_password;
-        assert!(!has_password(routes::Topology::request()));
-        assert!(has_password(routes::Status::request().untyped()));
-        assert!(has_password(routes::Diagnostics::request().untyped()));
-        assert!(has_password(routes::AllRepositories::request().untyped()));
-        assert!(has_password(routes::FullDiagnostics::request().untyped()));
+        let password = |request: Request<Value>| request.to("http://a/patroni").expect("a URL").password;
+        assert_eq!(password(routes::Topology::request()), Password::Never);
+        assert_eq!(password(routes::Status::request().untyped()), Password::IfPrivate);
+        assert_eq!(password(routes::Diagnostics::request().untyped()), Password::IfPrivate);
+        assert_eq!(password(routes::AllRepositories::request().untyped()), Password::Always);
+        assert_eq!(password(routes::FullDiagnostics::request().untyped()), Password::Always);
         for (route, _) in routes::ALL.iter().filter(|(route, _)| route.method != Method::GET) {
             assert!(matches!(route.kind, Kind::Protected | Kind::Change), "{route:?}");
         }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use hyper::Method;
-use tamada_api::client::{Call, CallError, Client, PeerRequests};
+use tamada_api::client::{Call, CallError, Client, Password, PeerRequests};
 use tamada_api::routes;
 use tamada_model::{
     BasicAuth, CtlConfig, FailsafeRequest, FailsafeResponse, Lsn, Member, MemberName, PeerResponse, Reply, Report,
@@ -44,6 +44,19 @@ fn with_password() -> Client {
     // Configuring a clone, as a reload does, must change this client too.
     client.clone().configure(&CtlConfig { authentication, ..CtlConfig::default() });
     client
+}
+
+#[tokio::test]
+async fn a_read_has_the_password_only_if_the_api_may_be_private() {
+    for (password, reads_are_public, is_sent) in
+        [(Password::IfPrivate, false, true), (Password::IfPrivate, true, false), (Password::Always, true, true)]
+    {
+        let authentication = Some(BasicAuth { username: "u".into(), password: Secret::new("p") });
+        let client = Client::new(&CtlConfig { authentication, reads_are_public, ..CtlConfig::default() });
+        let (url, request) = one_shot_server("HTTP/1.0 200 OK\r\n\r\n").await;
+        client.send(Call { method: Method::GET, url, body: None, password }, TIMEOUT).await.unwrap();
+        assert_eq!(request.await.unwrap().contains("Basic dTpw"), is_sent, "{password:?} {reads_are_public}");
+    }
 }
 
 #[tokio::test]
@@ -111,7 +124,7 @@ async fn credentials_are_sent_only_with_writes() {
     with_password().get(&url, TIMEOUT).await.expect("a response");
     assert!(!pending.await.expect("a request").to_lowercase().contains("authorization"));
     let (url, pending) = one_shot_server("HTTP/1.0 200 OK\r\n\r\n").await;
-    let call = Call { method: Method::POST, url, body: Some("{}".into()), has_password: true };
+    let call = Call { method: Method::POST, url, body: Some("{}".into()), password: Password::Always };
     with_password().send(call, TIMEOUT).await.expect("a response");
     let request = pending.await.expect("a request").to_lowercase();
     assert!(request.starts_with("post /patroni http/1.1\r\n"), "{request}");
@@ -136,7 +149,7 @@ async fn errors_distinguish_not_sent_from_no_response() {
 async fn client_and_server_interoperate() {
     let mut server = start(fixture::leader());
     let url = format!("http://{}/config", server.address);
-    let call = Call { method: Method::PATCH, url, body: Some("{\"ttl\": 20}".into()), has_password: true };
+    let call = Call { method: Method::PATCH, url, body: Some("{\"ttl\": 20}".into()), password: Password::Always };
     let pending = tokio::spawn(async move { Client::default().send(call, TIMEOUT).await });
     server.reply_to_next(Reply::text(200, "done")).await;
     let received = pending.await.expect("no panic").expect("a response");

@@ -4,7 +4,7 @@ use std::fs;
 use std::net::SocketAddr;
 
 use hyper::Method;
-use tamada_api::client::{Call, CallError, Client};
+use tamada_api::client::{Call, CallError, Client, Password};
 use tamada_model::{CtlConfig, Reply, RestApiConfig, Secret, TlsFiles, VerifyClient};
 use tamada_net::tls::{ClientOptions, TlsClient, Verify};
 use tamada_testing::Pki;
@@ -67,7 +67,7 @@ async fn reload(client: &Client, server: &mut TestServer) -> Result<String, Call
         method: Method::POST,
         url: format!("https://{}/reload", server.address),
         body: None,
-        has_password: true,
+        password: Password::Always,
     };
     let agent = async {
         server.reply_to_next(Reply::text(202, "reload scheduled")).await;

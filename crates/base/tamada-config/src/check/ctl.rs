@@ -107,6 +107,7 @@ fn is_used_by_client(path: &str) -> bool {
 /// The `ctl` section. Credentials and the CA file default to those of `restapi`.
 pub fn ctl(document: &Document) -> CtlConfig {
     CtlConfig {
+        reads_are_public: false,
         authentication: basic_auth(document, "ctl").or_else(|| basic_auth(document, "restapi")),
         insecure: row!("ctl.insecure").flag(document),
         tls: TlsFiles {

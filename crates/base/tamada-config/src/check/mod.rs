@@ -170,7 +170,7 @@ fn check_with(
     let checked = CheckedConfig {
         dcs,
         dcs_scope: dcs::scope(&effective, &settings),
-        ctl: ctl::ctl(&effective),
+        ctl: CtlConfig { reads_are_public: !crate::dynamic::is_api_private(&dynamic_in_force), ..ctl::ctl(&effective) },
         secrets_keys: Keys::of(&effective),
         router: router::router(&effective),
         log: log::log(&effective, &mut warnings),

@@ -8,7 +8,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use hyper::Method;
 use serde_json::{Value, json};
-use tamada_api::client::{Call, CallError, Client, Response};
+use tamada_api::client::{Call, CallError, Client, Password, Response};
 use tamada_testing::free_port;
 
 const BINARY: &str = "/usr/bin/etcd";
@@ -83,7 +83,7 @@ impl Etcd {
     fn try_call(&self, call: &str, body: Value) -> Result<Response, CallError> {
         let url = format!("http://127.0.0.1:{}/v3/kv/{call}", self.port);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-        let call = Call { method: Method::POST, url, body: Some(body.to_string()), has_password: false };
+        let call = Call { method: Method::POST, url, body: Some(body.to_string()), password: Password::Never };
         runtime.block_on(Client::default().send(call, REQUEST_TIMEOUT))
     }
 }
