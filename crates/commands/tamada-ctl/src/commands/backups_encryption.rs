@@ -65,7 +65,11 @@ async fn has_stanza(ctx: &Context, named: &NamedCluster) -> bool {
 pub(super) fn require_kept(ctx: &Context, named: &NamedCluster, after: &Document) -> Result<(), Failure> {
     let before = named.config_in_force();
     let is_changed = url(&before).is_some() && url(&before) == url(after) && may_encrypt(&before) != may_encrypt(after);
-    match is_changed && in_force(ctx, named).is_some() {
+    // A witness has no passphrase, and cannot tell whether the database hosts have one.
+    let may_have_passphrase = in_force(ctx, named).is_some()
+        || Sealed::of(&named.cluster).key_id(Name::Passphrase).is_some()
+        || !ctx.setup.local().document().contains_key("postgresql");
+    match is_changed && may_have_passphrase {
         true => {
             Err(refusal("with another backup.encrypted, the members could neither read the repository nor archive"))
         }
