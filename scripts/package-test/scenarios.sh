@@ -318,8 +318,10 @@ witness_vip_and_router() {
   for host in "${hosts[@]}"; do copy "$host" "$host"; done
   quietly db1 'tamada init install db1 | tail -n 1 | sh -e'
   expect db2 'systemctl mask --runtime tamada; tamada init install --start db2' 'tamada.service was not started'
-  quietly db2 'systemctl unmask --runtime tamada'
+  # The repeated command restores the drop-in.
+  quietly db2 'systemctl unmask --runtime tamada; rm /etc/systemd/system/tamada.service.d/vip.conf'
   for host in db2 db3; do quietly "$host" "tamada init install --start $host"; done
+  quietly db2 'test -e /etc/systemd/system/tamada.service.d/vip.conf'
   settle db3 1
   healthy db3
   await "the leader has the virtual IP" has_vip "$leader"

@@ -149,6 +149,12 @@ impl Batch {
         Ok(!self.files.is_empty())
     }
 
+    /// Leaves out the files that exist, whatever they contain. Returns those that remain.
+    pub fn skip_existing(&mut self) -> Vec<PathBuf> {
+        self.files.retain(|(path, ..)| path.symlink_metadata().is_err());
+        self.files.iter().map(|(path, ..)| path.clone()).collect()
+    }
+
     /// `hint` says what to do about a file that exists.
     pub fn check_absent(&self, hint: &'static str) -> Result<(), Error> {
         match self.files.iter().find(|(path, ..)| path.symlink_metadata().is_ok()) {

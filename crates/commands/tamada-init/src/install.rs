@@ -42,6 +42,7 @@ use user::User;
 
 /// Gives the agent the capabilities for a virtual IP. Other agents must not have them: their children would inherit them.
 const VIP_DROP_IN: &str = include_str!("../../../../packaging/systemd/vip.conf");
+const VIP_DROP_IN_FILE: &str = "vip.conf";
 pub const UNIT_DIR: &str = "/etc/systemd/system";
 const EXISTS_HINT: &str = "this host is already configured. To replace that configuration, move the file away first.";
 
@@ -290,7 +291,7 @@ fn plan_drop_ins(document: &Document, service: Service, batch: &mut Batch) -> Re
         batch.file(directory.join(name), text, PUBLIC);
     };
     if document.contains_key("vip") {
-        add("vip.conf", VIP_DROP_IN.to_owned());
+        add(VIP_DROP_IN_FILE, VIP_DROP_IN.to_owned());
     }
     // A container has no systemd, or no root.
     if rustix::fs::access(UNIT_DIR, rustix::fs::Access::WRITE_OK).is_err() {

@@ -7,11 +7,16 @@ use std::path::Path;
 
 use super::service::HostKind;
 use super::trust::Trust;
-use super::{HostError, InstallOptions, complete, update, with_placeholder};
+use super::user::User;
+use super::{
+    EXISTS_HINT, HostError, InstallOptions, VIP_DROP_IN_FILE, complete, data_directories, mounts, plan_drop_ins,
+    plan_state_directories, update, with_placeholder,
+};
 use crate::application::pooler;
 use crate::error::Error;
-use crate::files::{read, read_if_present};
-use crate::render::{CA_CERTIFICATE, CERTIFICATE, KEY, MEMBER_FILE, WITNESS_FILE};
+use crate::files::{Batch, PUBLIC, read, read_if_present};
+use crate::generate::load;
+use crate::render::{CA_CERTIFICATE, CERTIFICATE, CONFIG_DIR, KEY, MEMBER_FILE, WITNESS_FILE};
 use crate::renew::SECRETS_FILE;
 use crate::script::Script;
 
@@ -73,6 +78,30 @@ pub fn repeat(options: &InstallOptions, script: &mut Script) -> Result<Option<St
     if options.starts {
         kind.service().check_available()?;
     }
+    script.has_changed |= restore_missing(options, kind, &installed)?;
     let next = update::apply(options, kind.service(), script)?;
     Ok(Some(format!("{} is already installed in {}.\n{next}", options.source.display(), target.display())))
+}
+
+/// Creates again what the installation has put outside the configuration. Returns whether anything was missing.
+fn restore_missing(options: &InstallOptions, kind: HostKind, installed: &str) -> Result<bool, Error> {
+    // The packaged unit reads only the default directory.
+    if options.config_dir != CONFIG_DIR {
+        return Ok(false);
+    }
+    let local = load(installed)
+        .map_err(|errors| HostError::Invalid { path: Path::new(CONFIG_DIR).join(kind.file()), errors })?;
+    let user = User::find(options.user.as_deref().unwrap_or(kind.service().user()))?;
+    let mut batch = Batch::for_service(Some(user.account.uid));
+    plan_state_directories(local.document(), &user, &mut batch)?;
+    let mounts = plan_drop_ins(local.document(), kind.service(), &mut batch)?;
+    let missing = batch.skip_existing();
+    // The capabilities for the virtual IP take effect only with a restart.
+    if missing.iter().any(|file| file.ends_with(VIP_DROP_IN_FILE)) {
+        batch.file(Path::new(CONFIG_DIR).join(update::RESTART_PENDING), String::new(), PUBLIC);
+        batch.skip_existing();
+    }
+    batch.create(EXISTS_HINT)?;
+    Ok(!missing.is_empty()
+        | mounts.map_or(Ok(false), |file| mounts::complete(&file, data_directories(local.document())))?)
 }

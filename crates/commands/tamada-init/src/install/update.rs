@@ -21,7 +21,7 @@ use crate::script::Script;
 use crate::secrets_key::derived_restapi_key;
 
 /// Exists from before a change of the configuration until `--start` has restarted the service.
-const RESTART_PENDING: &str = "restart-pending";
+pub const RESTART_PENDING: &str = "restart-pending";
 
 #[derive(Debug, thiserror::Error)]
 pub enum UpdateError {
