@@ -79,18 +79,23 @@ pub async fn settled(
     clusters: &Clusters,
     names: &[MemberName],
 ) -> Result<Vec<(MemberName, Member, MemberStatus)>, Failure> {
-    let mut unconfirmed = Vec::new();
+    let (mut unconfirmed, mut follower) = (Vec::new(), None);
     for name in names {
         let check = async |ctx: &mut Context, now: NamedCluster| {
             Ok(match has_applied(ctx, &now, name).await {
-                // The status of a member that cannot apply it has the cause.
-                Some(false) => Poll::Incomplete(true),
-                answer => Poll::Done(answer.is_some()),
+                Some(false) => Poll::Incomplete(Some(false)),
+                answer => Poll::Done(answer),
             })
         };
         let named = clusters.of(name);
-        if !Follower::new(ttl(named) + CONFIRM_TIMEOUT).until(ctx, named, check).await? {
-            unconfirmed.push(name.clone());
+        let follower = follower.get_or_insert_with(|| Follower::new(ttl(named) + CONFIRM_TIMEOUT));
+        match follower.until(ctx, named, check).await? {
+            Some(true) => {}
+            // The command goes on, because a restart may be the cure.
+            Some(false) => {
+                ctx.fail_if_strict(format!("{name} has not applied the configuration; see {} doctor", ctx.prog))
+            }
+            None => unconfirmed.push(name.clone()),
         }
     }
     if !unconfirmed.is_empty() {
