@@ -18,7 +18,7 @@ use crate::failure::Failure;
 use crate::members::NamedCluster;
 use crate::outcome::{self, Outcomes};
 use crate::selection::{self, Clusters, Selection, choose_by_role, join_names};
-pub use rolling::undisturbed_leader;
+pub use rolling::{check_ready, undisturbed_leader};
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
 /// The shutdown checkpoint may take long on slow disks. This time is added to the start timeout.

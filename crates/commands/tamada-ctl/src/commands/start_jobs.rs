@@ -26,7 +26,9 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     super::require_permitted(&named, Action::RollingRestart)?;
     if restarts {
         claim::check(ctx, &named, Action::RollingRestart.command())?;
-        restart::undisturbed_leader(&named)
+        // A member that is still being cloned would keep the leader's hold.
+        restart::check_ready(ctx, &named)
+            .await
             .map_err(|reason| Failure::Command(format!("Nothing was started: {reason}")))?;
     }
     let how = if restarts { " with a rolling restart" } else { "" };

@@ -177,6 +177,14 @@ pub fn undisturbed_leader(named: &NamedCluster) -> Result<&MemberName, String> {
     named.cluster.leader_name().ok_or_else(|| "the cluster has no leader".to_owned())
 }
 
+/// What a rolling restart needs before its first step, for a command that ends with one.
+pub async fn check_ready(ctx: &Context, named: &NamedCluster) -> Result<(), String> {
+    let named = without_stopped(named.clone());
+    let leader = undisturbed_leader(&named)?;
+    statuses(ctx, &named).await?;
+    check_streaming(ctx, &named, leader).await
+}
+
 fn check_not_replaced(now: &NamedCluster, leader: &MemberName) -> Result<(), String> {
     let successor = now.cluster.leader_name().filter(|name| *name != leader);
     successor.map_or(Ok(()), |successor| Err(format!("{successor} has replaced {leader} as the leader")))
