@@ -1308,7 +1308,7 @@ components:
         wal: {type: array, items: {$ref: "#/components/schemas/Object"}}
     Diagnostics:
       type: object
-      description: A part that could not be read has only the field error.
+      description: A part that could not be read has the field error, and proves_damage if the error is PostgreSQL's.
       required: [member, received_at, sent_at, reads_dcs, peers, server, host]
       properties:
         member: {type: string}

@@ -266,7 +266,7 @@ impl Collector {
         // A slow query must not use up the time of the next.
         let _turn = timeout(FACT_TIMEOUT / 10, self.session.lock()).await;
         let result = in_time(limit, query).await?;
-        result.map_err(|error| Unread { error: error.to_string(), proves_damage: error.proves_damage() })
+        result.map_err(|error| Unread { error: error.to_string(), proves_damage: Some(error.proves_damage()) })
     }
 
     /// Connects as this member would in a leader race, and as a replica of that member would. While

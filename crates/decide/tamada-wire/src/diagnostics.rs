@@ -77,14 +77,15 @@ pub struct Diagnostics {
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Unread {
     pub error: String,
-    /// PostgreSQL's error proves that files of the data are damaged or missing. An older agent does not say.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub proves_damage: bool,
+    /// PostgreSQL's error proves that files of the data are damaged or missing. `None` if the error is not PostgreSQL's,
+    /// and from an older agent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub proves_damage: Option<bool>,
 }
 
 impl From<String> for Unread {
     fn from(error: String) -> Self {
-        Self { error, proves_damage: false }
+        Self { error, proves_damage: None }
     }
 }
 

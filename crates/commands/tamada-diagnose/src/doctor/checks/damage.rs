@@ -7,7 +7,11 @@ use crate::doctor::finding::{Code, Findings, Severity};
 
 /// Records that a check lacks a fact of this member.
 pub fn report_unread(input: &Input<'_>, findings: &mut Findings, name: &str, unread: &Unread) {
-    if !unread.proves_damage {
+    // Reads PostgreSQL's error as agents up to 0.6.0 quote it, so that a damaged leader stays critical in an upgrade.
+    let quoted = unread.error.rsplit_once("(SQLSTATE ");
+    let of_older_agent =
+        quoted.is_some_and(|(text, code)| tamada_model::proves_damage(code.trim_end_matches(')'), text));
+    if !unread.proves_damage.unwrap_or(of_older_agent) {
         return findings.not_checked_on(name, &unread.error);
     }
     let status = if input.is_leader(name) { Severity::Critical } else { Severity::Warning };

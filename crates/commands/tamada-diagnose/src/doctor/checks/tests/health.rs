@@ -24,9 +24,10 @@ fn an_error_that_proves_damage_is_a_finding() {
         case.diagnosed(index).facts.server = Err(Unread { error, proves_damage });
         std::collections::BTreeSet::from_iter(case.findings()).into_iter().collect::<Vec<_>>()
     };
-    assert_eq!(found(0, true), ["critical data-damaged"]);
-    assert_eq!(found(1, true), ["warning data-damaged"]);
-    assert_eq!(found(0, false), ["unknown not-checked"]);
+    assert_eq!(found(0, Some(true)), ["critical data-damaged"]);
+    assert_eq!(found(0, None), ["critical data-damaged"]);
+    assert_eq!(found(1, Some(true)), ["warning data-damaged"]);
+    assert_eq!(found(0, Some(false)), ["unknown not-checked"]);
 }
 
 #[test]
