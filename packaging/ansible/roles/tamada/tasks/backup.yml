@@ -3,7 +3,9 @@
   ansible.builtin.command: tamadactl backups --format=json
   changed_when: false
   register: tamada_backups
-  until: tamada_backups.rc == 0 and (tamada_backups.stdout | from_json).backups | length > 0
+  # The exit code is 1 if any further repository cannot be read, which `doctor` reports.
+  failed_when: tamada_backups.stdout is not match('{')
+  until: tamada_backups.stdout is match('{') and (tamada_backups.stdout | from_json).backups | length > 0
   retries: '{{ tamada_retries }}'
   delay: '{{ tamada_delay }}'
 
