@@ -174,7 +174,7 @@ impl Environment {
     }
 
     fn put(&self, state: &mut ParseState, name: &str, path: &str, syntax: Syntax) {
-        let Some((name, text)) = self.value_of(name).filter(|_| state.error.is_none()) else { return };
+        let Some((name, text)) = self.value_of(name) else { return };
         let location = Location::Variable { name: Arc::from(name), line: None };
         let problem = match syntax.read(text, |text| state.parse_yaml(text)) {
             Ok(Some(value)) => {
@@ -183,11 +183,15 @@ impl Environment {
                 return;
             }
             // Without its allowlist, the REST API would admit every address.
-            Ok(None) if path == "restapi.allowlist" => "is not a list; put an IPv6 address in quotes".to_owned(),
+            Ok(None) if path == "restapi.allowlist" => {
+                // A generated file keeps the text, and so is refused too.
+                path::set(&mut state.settings.document, path, text.into());
+                "is not a list; put an IPv6 address in quotes".to_owned()
+            }
             Ok(None) => return state.settings.warnings.push(format!("{name} is not {}, ignored", syntax.noun())),
             Err(limit) => limit.to_string(),
         };
-        state.error = Some(ValidationError { path: String::new(), location: Some(location), problem });
+        state.error.get_or_insert(ValidationError { path: String::new(), location: Some(location), problem });
     }
 
     /// The value of the variable, or of its former name; an empty one counts as unset.
