@@ -3,6 +3,8 @@
 use std::path::PathBuf;
 use std::process::{Output, Stdio};
 
+use tamada_net::tls::{Fingerprint, FromFiles};
+use tamada_raft::REVOKED_CERTIFICATES;
 use tamada_raft::transport::TlsFiles;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
@@ -261,5 +263,11 @@ async fn tls_with_and_without_client_certificates() {
         let etcdctl = etcdctl.extra_args(&["--cacert", &ca, "--cert", &cert, "--key", &key]);
         assert_eq!(etcdctl.stdout(&["put", "a", "1"]).await, "OK");
         assert!(etcdctl.stdout(&["member", "list"]).await.contains(&endpoints));
+        if needs_certificate {
+            let own = Vec::<Fingerprint>::from_files(&vec![authority.file("client.pem")]).expect("a certificate")[0];
+            // The revocation ends this connection too, so the response may be lost.
+            etcdctl.run(&["--command-timeout", "2s", "put", &format!("{REVOKED_CERTIFICATES}{own}"), "gone"], "").await;
+            etcdctl.expect_failure(&["--command-timeout", "2s", "--dial-timeout", "2s", "get", "a"]).await;
+        }
     }
 }
