@@ -112,12 +112,15 @@ pub fn repository(observed: &Observed, results: &[Outcome]) -> Vec<Row> {
     });
     let problem = finding(results, "Repository", "backups");
     let lacks_section = members.iter().any(|member| matches!(member.repository, Ok(Repository::NotConfigured)));
+    let has_no_backups = results.iter().any(|result| result.code == Some(Code::BackupsNotConfigured));
     let (level, last) = match repository {
         Some((_, Some(age))) => {
             (problem.as_ref().map_or(Severity::Ok, |problem| problem.level), format!("{} ago", rough_duration(age)))
         }
         Some((_, None)) => (Severity::Warning, "none".to_owned()),
-        None if lacks_section && problem.is_none() => (Severity::Unknown, "not configured".to_owned()),
+        None if lacks_section && (problem.is_none() || has_no_backups) => {
+            (Severity::Unknown, "not configured".to_owned())
+        }
         None => (Severity::Unknown, "unknown".to_owned()),
     };
     let mut rows = vec![row("Last backup", level, last)];
