@@ -62,8 +62,11 @@ pub(super) fn check_reader(policy: &Policy, peer: Peer, headers: &HeaderMap) -> 
     if policy.expected_auth.is_none() && policy.requires_certificate() {
         return Err(certificate_required());
     }
-    check_password(policy, headers)
-        .map_err(|_| ApiResponse::Unauthorized("with private_api, this route needs the REST API's password"))
+    check_password(policy, headers).map_err(|_| {
+        ApiResponse::Unauthorized(
+            "with private_api, this route needs the right password; see: tamadactl password show restapi",
+        )
+    })
 }
 
 /// Like [`check`] for the dashboard, except that a password makes the client certificate unnecessary. A browser would present

@@ -57,7 +57,7 @@ async fn a_private_api_shows_a_stranger_only_health_checks_metrics_and_the_route
     for path in private.chain(["/config", "/cluster", "/history", "/failsafe", "//config/x"].map(String::from)) {
         assert_eq!(
             server.call("GET", &path, "").await,
-            "401 with private_api, this route needs the REST API's password",
+            "401 with private_api, this route needs the right password; see: tamadactl password show restapi",
             "{path}"
         );
         assert!(!server.call_with("GET", &path, password, "").await.starts_with("401"), "{path}");

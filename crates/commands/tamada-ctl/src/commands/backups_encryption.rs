@@ -27,7 +27,10 @@ pub async fn confirm(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let given = read(ctx).await?;
     if given.value != known {
         return Err(Failure::command("That is not the passphrase of the backups").with_hints([
-            format!("give it as standard input: {} backups passphrase <{scope}/ca/backup-passphrase", ctx.prog),
+            format!(
+                "use the file that `tamada init` wrote: {} backups passphrase <{scope}/ca/backup-passphrase",
+                ctx.prog
+            ),
             "only if that file is lost, `sudo tamada init recover` writes the passphrase again, with a new CA"
                 .to_owned(),
         ]));

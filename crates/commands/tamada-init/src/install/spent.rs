@@ -78,9 +78,11 @@ pub fn repeat(options: &InstallOptions, script: &mut Script) -> Result<Option<St
     if options.starts {
         kind.service().check_available()?;
     }
-    script.has_changed |= restore_missing(options, kind, &installed)?;
+    let was_missing = restore_missing(options, kind, &installed)?;
+    script.has_changed |= was_missing;
+    let restored = if was_missing { " The service's missing drop-ins were written again." } else { "" };
     let next = update::apply(options, kind.service(), script)?;
-    Ok(Some(format!("{} is already installed in {}.\n{next}", options.source.display(), target.display())))
+    Ok(Some(format!("{} is already installed in {}.{restored}\n{next}", options.source.display(), target.display())))
 }
 
 /// Creates again what the installation has put outside the configuration. Returns whether anything was missing.
