@@ -250,6 +250,8 @@ fn a_lost_cluster_comes_back_whole_and_its_original_gives_way() {
         (0..3).for_each(|host| hosts.start(host));
         let primary = leader(&hosts);
         shows(&hosts, primary, "tamadactl doctor", "has taken the stanza main over");
+        // `list` shows the leader already while its promotion waits for the repository.
+        wait("it is promoted", || (sql(&hosts, primary, "select pg_is_in_recovery()") == "f").then_some(()));
         sql(&hosts, primary, "create table only_in_the_original()");
         let segment = sql(&hosts, primary, "select pg_walfile_name(pg_switch_wal())");
         assert!(hosts.run(0, "tamadactl backups stanza --take-over --force").unwrap_err().contains("--new NAME"));
