@@ -46,8 +46,12 @@ pub(super) async fn request(
     task: Task,
     member: Option<&str>,
 ) -> Result<Outcome, Failure> {
-    check_obstacles(named, task, member)?;
     let own = Request { member: member.map(str::to_owned), ..Request::new(Reason::Operator, clock::now()) };
+    submit(ctx, named, task, own).await
+}
+
+async fn submit(ctx: &mut Context, named: &NamedCluster, task: Task, own: Request) -> Result<Outcome, Failure> {
+    check_obstacles(named, task, own.member.as_deref())?;
     let last = BackupTasks::of(&named.cluster)[task].last.take();
     let requested = change(ctx, named, |tasks| {
         let state = &mut tasks[task];
@@ -65,14 +69,12 @@ pub(super) async fn request(
 
 /// Like [`request`] for a full backup, but one that the repository has will do if its WAL reaches the present.
 pub(super) async fn request_first(ctx: &mut Context, named: &NamedCluster) -> Result<Outcome, Failure> {
+    let own = Request::new(Reason::First, clock::now());
     // An old backup does not show that a failure is over.
     if BackupTasks::of(&named.cluster)[Task::Full].failure().is_some() {
-        // The members have just tried the repository, so it may be a new volume.
-        change(ctx, named, |tasks| tasks.check.iter_mut().for_each(|check| check.directories.clear())).await?;
-        return request(ctx, named, Task::Full, None).await;
+        return submit(ctx, named, Task::Full, Request { needs_new: true, ..own }).await;
     }
     check_obstacles(named, Task::Full, None)?;
-    let own = Request::new(Reason::First, clock::now());
     let had_changed = ctx.console.report.changed.get();
     let requested = change(ctx, named, |tasks| {
         // The same backup may be found again, and that outcome must be noticed.
