@@ -144,8 +144,11 @@ impl Inspector {
     /// A shell asks, so that a mount that hangs keeps no thread of the agent.
     async fn check_write_access(&self, push: &str, log: &str, timeout: Duration) -> Result<ArchiveTrial, PgError> {
         for archive in local_archives(log).unwrap_or_default() {
-            let line =
-                format!("for each in {}/[0-9]*-*/; do test -w \"$each\" || exit; done", pasteable::quote(&archive));
+            // pgBackRest creates the directory of a version with its first segment.
+            let line = format!(
+                r#"cd {} && for each in [0-9]*-*/; do test -e "$each" || each=.; test -w "$each" || exit; done"#,
+                pasteable::quote(&archive)
+            );
             let mut shell = child::shell_in(&self.files.data_dir(), &line);
             shell.kill_on_drop(true);
             if !child::output(shell, timeout).await?.ok() {
