@@ -8,19 +8,22 @@ use tamada_api::client::RouteError;
 use tamada_api::routes;
 use tamada_model::document::scalar_text;
 use tamada_model::{Member, MemberName, Settings};
+use tamada_os::clock::Stopwatch;
 use tamada_wire::rest::MemberStatus;
 
 use crate::cli::Args;
 use crate::commands::apply::members::has_applied;
 use crate::context::Context;
 use crate::failure::Failure;
-use crate::follower::{self, Follower, Poll};
+use crate::follower::{self, Follower, LastLine, Poll};
 use crate::members::NamedCluster;
 use crate::outcome::Outcomes;
 use crate::selection::{self, Clusters, Selection, choose_by_role, join_names};
 
 /// On top of `ttl`, in which a member either runs an HA cycle or loses its key.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
+/// A wait for a member that ends sooner is not mentioned.
+const QUIET_TIME: Duration = Duration::from_secs(2);
 const RESULT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The time that Patroni gets to reload a configuration that it has read, and to find what is pending.
@@ -48,7 +51,11 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     outcomes.finish()?;
     if ctx.is_strict() {
         await_next_cycle(ctx, &clusters, &accepted).await?;
-        for (name, member, status) in settled(ctx, &clusters, &accepted).await? {
+        if !await_confirmations(ctx, &clusters, &accepted).await?.is_empty() {
+            follower::delay(RELOAD_TIME).await;
+        }
+        for name in accepted {
+            let (member, status) = await_status(ctx, clusters.of(&name), &name, |_| true).await?;
             for cause in
                 rejection(ctx, &name, &member).await.into_iter().chain(status.pending_configuration.into_values())
             {
@@ -72,18 +79,42 @@ async fn rejection(ctx: &Context, name: &MemberName, member: &Member) -> Option<
     }
 }
 
-/// Each member's key and status once it has applied the stored configuration. Right after `edit-config`, a status
+/// Each member's status once it has applied the stored configuration. Right after `edit-config`, a status
 /// still shows what was pending before.
 pub async fn settled(
     ctx: &mut Context,
     clusters: &Clusters,
     names: &[MemberName],
-) -> Result<Vec<(MemberName, Member, MemberStatus)>, Failure> {
-    let (mut unconfirmed, mut follower) = (Vec::new(), None);
+) -> Result<BTreeMap<MemberName, MemberStatus>, Failure> {
+    let unconfirmed = await_confirmations(ctx, clusters, names).await?;
+    if !unconfirmed.is_empty() {
+        await_next_cycle(ctx, clusters, &unconfirmed).await?;
+        follower::delay(RELOAD_TIME).await;
+    }
+    let mut statuses = BTreeMap::new();
+    for name in names {
+        statuses.insert(name.clone(), await_status(ctx, clusters.of(name), name, |_| true).await?.1);
+    }
+    Ok(statuses)
+}
+
+/// Waits until each member confirms the stored configuration, and returns those that cannot, such as Patroni.
+async fn await_confirmations(
+    ctx: &mut Context,
+    clusters: &Clusters,
+    names: &[MemberName],
+) -> Result<Vec<MemberName>, Failure> {
+    let (mut unconfirmed, mut follower, began) = (Vec::new(), None, Stopwatch::start());
+    let mut last_line = LastLine::default();
     for name in names {
         let check = async |ctx: &mut Context, now: NamedCluster| {
             Ok(match has_applied(ctx, &now, name).await {
-                Some(false) => Poll::Incomplete(Some(false)),
+                Some(false) => {
+                    if began.time() > QUIET_TIME {
+                        last_line.show(ctx, format!("Waiting until {name} has applied the configuration"));
+                    }
+                    Poll::Incomplete(Some(false))
+                }
                 answer => Poll::Done(answer),
             })
         };
@@ -98,16 +129,7 @@ pub async fn settled(
             None => unconfirmed.push(name.clone()),
         }
     }
-    if !unconfirmed.is_empty() {
-        await_next_cycle(ctx, clusters, &unconfirmed).await?;
-        follower::delay(RELOAD_TIME).await;
-    }
-    let mut settled = Vec::new();
-    for name in names {
-        let (member, status) = await_status(ctx, clusters.of(name), name, |_| true).await?;
-        settled.push((name.clone(), member, status));
-    }
-    Ok(settled)
+    Ok(unconfirmed)
 }
 
 /// A member takes up a reload or a new configuration in its next HA cycle.

@@ -70,8 +70,8 @@ async fn pending(
     if ctx.is_strict() {
         match super::reload::settled(ctx, clusters, &names).await {
             Ok(settled) => {
-                let pending = settled.into_iter().filter(|(.., status)| status.pending_restart.is_some());
-                return Ok(pending.map(|(name, ..)| name).collect());
+                names.retain(|name| settled[name].pending_restart.is_some());
+                return Ok(names);
             }
             Err(Failure::Command(cause)) if !ctx.needs_every_check() => {
                 ctx.console.print_warnings([format!("{cause}; the member keys decide what is pending")]);

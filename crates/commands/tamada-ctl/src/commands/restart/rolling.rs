@@ -57,8 +57,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let leader = undisturbed_leader(&named).map_err(refused)?.clone();
     // A member that is down is named at once.
     let running = Vec::from_iter(statuses(ctx, &named).await.map_err(refused)?.into_keys());
-    let settled = settled(ctx, &clusters, &running).await.map_err(reason).map_err(refused)?;
-    let before: Statuses = settled.into_iter().map(|(name, _, status)| (name, status)).collect();
+    let before = settled(ctx, &clusters, &running).await.map_err(reason).map_err(refused)?;
     let mut pending = pending(&before);
     for name in before.keys().filter(|_| args.flag(ALL)) {
         pending.entry(name.clone()).or_default();
