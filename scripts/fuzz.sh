@@ -25,7 +25,8 @@ if [ "$sanitizer" != none ]; then export RUSTUP_TOOLCHAIN=nightly; fi
 work=$(realpath -m "${CARGO_TARGET_DIR:-target}/fuzz")
 # The libraries get the versions that the product has.
 cp Cargo.lock fuzz/Cargo.lock
-cargo fuzz build --dev --sanitizer "$sanitizer" --target-dir "$work/build-$sanitizer"
+# Nightly Rust may lack clippy.
+RUSTC_WORKSPACE_WRAPPER='' cargo fuzz build --dev --sanitizer "$sanitizer" --target-dir "$work/build-$sanitizer"
 programs=$work/build-$sanitizer/$(rustc -vV | sed -n 's/^host: //p')/debug
 
 run() { # NAME

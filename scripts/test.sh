@@ -37,7 +37,7 @@ phase_ends "the start"
 say "PostgreSQL: $("$TAMADA_TEST_PG_BIN/postgres" --version), $TAMADA_TEST_PG_BIN"
 say "etcd:       $(etcd --version | head -n 1)"
 # The downloads mostly wait, so the build runs beside them.
-cargo build --locked --workspace --bins --tests &
+cargo build --locked --workspace --all-targets &
 build=$!
 # Ctrl-C does not reach a background job.
 trap 'kill "$build" 2>/dev/null' EXIT
