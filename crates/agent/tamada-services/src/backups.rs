@@ -52,7 +52,7 @@ pub fn start(context: &Context, agent: AgentId) {
     stanza::start(context);
     context.spawn(Scheduler {
         context: context.clone(),
-        checker: Checker::new(context.postgres.clone()),
+        checker: Checker::new(context.postgres.clone(), context.periods),
         agent,
         stored: None,
         written_at: Mono::default(),

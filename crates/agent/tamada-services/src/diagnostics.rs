@@ -116,7 +116,7 @@ impl Collector {
             equivalence: Comparisons::start(context),
             host: context.host.clone(),
             samples: Mutex::default(),
-            trials: trials::Runner::default(),
+            trials: trials::Runner::new(context.periods),
             preconditions: preconditions::Reader::default(),
             problems,
             consoles: routing::Consoles::new(pgbouncers),

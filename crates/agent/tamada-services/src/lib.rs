@@ -39,6 +39,7 @@ pub mod vip;
 pub mod watched_hosts;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tamada_api::client::Client;
 use tamada_config::Layers;
@@ -64,6 +65,24 @@ pub struct Context {
     /// Whether shutdown has been requested.
     pub shutdown: watch::Receiver<bool>,
     pub runner: Runner,
+    pub periods: Periods,
+}
+
+/// Scales the time between checkups, surveys and checks of the backups, and with it the wait for their events.
+/// Leases, fencing, the stanza's ownership and any time that PostgreSQL or another member needs must not use it.
+#[derive(Clone, Copy)]
+pub struct Periods(u32);
+
+impl Periods {
+    /// Returns the real periods, unless this is a build for tests, and the test has set a divisor.
+    pub fn of_this_build() -> Self {
+        let variable = cfg!(feature = "short-periods").then(|| std::env::var("TAMADA_TEST_PERIOD_DIVISOR"));
+        Self(variable.and_then(|text| text.ok()?.parse::<u32>().ok()).unwrap_or(1).max(1))
+    }
+
+    fn scale(self, period: Duration) -> Duration {
+        period / self.0
+    }
 }
 
 impl Context {

@@ -216,6 +216,7 @@ fn start_executor(
         reports: reports.subscribe(),
         shutdown: shutdown.subscribe(),
         runner: postgres.runner().clone(),
+        periods: tamada_services::Periods::of_this_build(),
     };
     let slots = slots::start(&context, &events);
     gather::watch_processes(&context, reports.clone(), &events);

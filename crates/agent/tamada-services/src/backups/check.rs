@@ -15,6 +15,8 @@ use tamada_wire::events::one_line;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
+use crate::Periods;
+
 /// A new primary's first moments belong to its clients.
 const FIRST_DELAY: Duration = Duration::from_secs(5);
 /// A loss counts when it has lasted this long. A former primary that is alive archives its last WAL meanwhile.
@@ -31,6 +33,7 @@ const MAX_DOUBLINGS: u32 = 6;
 
 pub struct Checker {
     postgres: Postgres,
+    periods: Periods,
     state: Mutex<State>,
     /// Held during a check, so that an older result cannot replace a newer one.
     turn: tokio::sync::Mutex<()>,
@@ -56,9 +59,9 @@ struct State {
 }
 
 impl Checker {
-    pub fn new(postgres: Postgres) -> Arc<Self> {
+    pub fn new(postgres: Postgres, periods: Periods) -> Arc<Self> {
         let (state, turn, due, has_news, minimal_wal) = Default::default();
-        Arc::new(Self { postgres, state, turn, due, has_news, minimal_wal })
+        Arc::new(Self { postgres, periods, state, turn, due, has_news, minimal_wal })
     }
 
     /// The checks end when the result is dropped.
@@ -140,7 +143,7 @@ impl Checker {
                 locked(&self.state).needs_backup = true;
                 self.has_news.notify_one();
             }
-            delay = locked(&self.state).pause(cost);
+            delay = locked(&self.state).pause(cost, self.periods.scale(INTERVAL));
         }
     }
 
@@ -172,13 +175,13 @@ impl State {
         self.is_confirmed && self.takes_backups && !self.is_backup_requested && now >= self.no_cure_before
     }
 
-    fn pause(&self, cost: Duration) -> Duration {
+    fn pause(&self, cost: Duration, shortest: Duration) -> Duration {
         let by_size = self.found.iter().flatten().map(|check| PAUSE_PER_SEGMENT * check.segments).sum::<Duration>();
         // A wait for a repository that does not respond is no cost.
         let by_time = if self.is_complete() { cost * PAUSE_FACTOR } else { Duration::ZERO };
         let is_under_review = self.found.iter().flatten().any(|check| check.is_under_review);
         match (self.is_restorable() || self.is_confirmed) && !is_under_review {
-            true => by_size.max(by_time).clamp(INTERVAL, LONGEST_INTERVAL),
+            true => by_size.max(by_time).clamp(shortest, LONGEST_INTERVAL),
             false => CONFIRMATION,
         }
     }
@@ -295,7 +298,7 @@ mod tests {
         for (segments, cost, pause) in [(100, 1, 30), (100, 20, 100), (10_000, 2, 200), (u32::MAX, 2, 3600)] {
             let mut state = State::default();
             state.record(Some(vec![RepositoryCheck { segments, ..RepositoryCheck::default() }]), at(0));
-            assert_eq!(state.pause(Duration::from_secs(cost)).as_secs(), pause);
+            assert_eq!(state.pause(Duration::from_secs(cost), INTERVAL).as_secs(), pause);
         }
     }
 

@@ -10,6 +10,7 @@ use tamada_postgres::{ArchiveTrial, PgError, Postgres};
 use tamada_wire::diagnostics::{Login, Trial, Trials, Verdict};
 
 use super::{Cache, Inquiry};
+use crate::Periods;
 
 /// For each trial. Released versions of `tamadactl` wait 6 s for the response.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -43,10 +44,13 @@ struct Results {
     is_stanza_closed: bool,
 }
 
-#[derive(Default)]
-pub struct Runner(Cache<Round>);
+pub struct Runner(Cache<Round>, Periods);
 
 impl Runner {
+    pub fn new(periods: Periods) -> Self {
+        Self(Cache::default(), periods)
+    }
+
     /// Requests that arrive during a round share it. So do later ones, while the configuration and the running members
     /// are the same, unless they ask for new results.
     pub async fn results(
@@ -59,7 +63,7 @@ impl Runner {
         let upstreams = upstreams(report);
         let reuse = |round: &Round| {
             let is_unchanged = round.upstreams == upstreams && round.layers.ptr_eq(&Arc::downgrade(layers));
-            if is_unchanged { reuse_time(&round.results, inquiry) } else { Duration::ZERO }
+            if is_unchanged { self.1.scale(reuse_time(&round.results, inquiry)) } else { Duration::ZERO }
         };
         let round = async {
             let results = run(postgres, report, &upstreams, layers.checked.postgres.use_pg_rewind).await;

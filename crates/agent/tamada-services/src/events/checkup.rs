@@ -29,14 +29,15 @@ pub(super) async fn run(shared: &Shared) {
     let (mut tracker, mut doctor_runs) = (Tracker::default(), shared.doctor_runs.subscribe());
     let (mut repositories, mut listed_at) = (BTreeMap::new(), Mono::default());
     let mut wal_disk = WalDisk::default();
+    let [long_interval, short_interval] = [INTERVAL, SHORT_INTERVAL].map(|it| shared.context.periods.scale(it));
     wal_disk.has_filled(shared).await;
     loop {
-        let interval = if tracker.is_confirming() { SHORT_INTERVAL } else { INTERVAL };
+        let interval = if tracker.is_confirming() { short_interval } else { long_interval };
         let due = clock::now().mono + interval;
-        sleep(SHORT_INTERVAL).await;
+        sleep(short_interval).await;
         let mut has_doctor_run = doctor_runs.borrow_and_update().has_changed();
         while !wal_disk.has_filled(shared).await && !has_doctor_run && clock::now().mono < due {
-            has_doctor_run = timeout(SHORT_INTERVAL, doctor_runs.changed()).await.is_ok();
+            has_doctor_run = timeout(short_interval, doctor_runs.changed()).await.is_ok();
         }
         let (Some(keys), now) = (shared.keys_if_recorder(), clock::now().mono) else {
             tracker = Tracker::default();
@@ -97,7 +98,7 @@ fn limits(keys: &Cluster) -> Limits {
 
 fn listing_interval(shared: &Shared) -> Duration {
     let has_problem = shared.list.borrow().open().flat_map(|event| &event.finding).any(|it| it.check == "backups");
-    if has_problem { LISTING_INTERVAL_WITH_PROBLEM } else { LISTING_INTERVAL }
+    shared.context.periods.scale(if has_problem { LISTING_INTERVAL_WITH_PROBLEM } else { LISTING_INTERVAL })
 }
 
 /// The events go to webhooks, and without `private_api` to any client. So each finding gets the words that `doctor` has

@@ -26,7 +26,7 @@ const SURVEY_INTERVAL_WITH_PROBLEM: Duration = Duration::from_secs(15);
 pub(super) async fn host(shared: &Shared) {
     let (mut next_read, mut layers) = (Mono::default(), shared.context.layers());
     loop {
-        sleep(HOST_INTERVAL).await;
+        sleep(shared.context.periods.scale(HOST_INTERVAL)).await;
         let archiving = archiving(shared).await;
         shared.inspected.send_modify(|inspected| inspected.archiving = archiving);
         let (before, now) = (std::mem::replace(&mut layers, shared.context.layers()), clock::now().mono);
@@ -87,7 +87,8 @@ pub(super) async fn cluster(shared: &Shared) {
             let found = Box::pin(redundancy(&shared.context.client, &shared.context.layers().checked, cluster)).await;
             let has_problem = cluster.members.len() > 1 && found.failover_obstacle.is_some()
                 || found.voters.iter().flatten().any(|voter| voter.problem.is_some());
-            next_survey = now + if has_problem { SURVEY_INTERVAL_WITH_PROBLEM } else { SURVEY_INTERVAL };
+            let interval = if has_problem { SURVEY_INTERVAL_WITH_PROBLEM } else { SURVEY_INTERVAL };
+            next_survey = now + shared.context.periods.scale(interval);
             shared.inspected.send_modify(|inspected| inspected.redundancy = Some(found));
         }
     }

@@ -12,7 +12,12 @@ use crate::testbed::pgbackrest;
 
 /// One member, whose configuration has a second, encrypted repository. Each keeps one full backup.
 fn with_two_repositories() -> TestCluster {
+    with_two_repositories_and(|_| ())
+}
+
+fn with_two_repositories_and(prepare: fn(&mut TestCluster)) -> TestCluster {
     let mut cluster = TestCluster::new(DcsKind::Etcd, 1);
+    prepare(&mut cluster);
     pgbackrest::configure(&mut cluster);
     let options = format!(
         "repo1-retention-full=1\nrepo2-path={}/offsite\nrepo2-retention-full=1\nrepo2-bundle=y\n\
@@ -145,7 +150,7 @@ fn a_full_backup_that_cannot_be_restored_does_not_count_for_the_retention() {
 #[test]
 #[ignore = "make test-all"]
 fn whatever_keeps_the_newest_commit_from_being_restored_is_reported_and_cured() {
-    let cluster = with_two_repositories();
+    let cluster = with_two_repositories_and(TestCluster::shorten_periods);
     cluster.configure(0, &json!({"backup": {"schedule": {"full": "0 0 29 2 *"}}}));
     wait("the first backup", || cluster.log(0).contains("finished the expiry").then_some(()));
     let mut losses = 0;

@@ -28,6 +28,10 @@ use crate::{shared, sql};
 /// The timeout of every wait. It is generous, so that a busy machine does not fail a test.
 pub const LIMIT: Duration = Duration::from_secs(120);
 
+/// What [`TestCluster::shorten_periods`] divides by. Checkups then follow each other after 5 s, in which a busy machine
+/// can still finish one.
+const PERIOD_DIVISOR: &str = "3";
+
 /// For a request that the caller can retry.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -40,6 +44,7 @@ pub struct TestCluster {
     /// The content of the `standby_cluster` section at bootstrap.
     source: Option<String>,
     timing: Timing,
+    has_short_periods: bool,
     /// Stands in for the real one.
     initdb: Option<PathBuf>,
     user: User,
@@ -184,8 +189,19 @@ impl TestCluster {
             })
             .collect();
         let dcs = TestDcs::new(kind, &testbed, count);
-        let mut cluster =
-            Self { base, dcs, members, testbed, source: None, timing, initdb, user, created_at, was_up: Once::new() };
+        let mut cluster = Self {
+            base,
+            dcs,
+            members,
+            testbed,
+            source: None,
+            timing,
+            has_short_periods: false,
+            initdb,
+            user,
+            created_at,
+            was_up: Once::new(),
+        };
         cluster.write_configurations("");
         cluster.start_dcs();
         cluster
@@ -195,6 +211,16 @@ impl TestCluster {
     pub fn set_timing(&mut self, timing: Timing) {
         self.timing = timing;
         self.write_configurations("");
+    }
+
+    /// For a test that waits for checkups or for a check of the backups; any other would only pay for more of them.
+    /// Must be called before any member is started.
+    pub fn shorten_periods(&mut self) {
+        self.has_short_periods = true;
+    }
+
+    fn periods_variable(&self) -> (&str, &str) {
+        ("TAMADA_TEST_PERIOD_DIVISOR", if self.has_short_periods { PERIOD_DIVISOR } else { "1" })
     }
 
     /// For a test of initdb itself.
@@ -320,7 +346,7 @@ impl TestCluster {
     fn start_agent(&mut self, index: usize, mut command: Command) {
         let log = self.log_file(&self.members[index].name);
         command.arg("run").arg(self.config(index)).stdout(Stdio::null()).stderr(log);
-        command.envs(self.dcs.environment(Some(index)));
+        command.envs(self.dcs.environment(Some(index))).envs([self.periods_variable()]);
         in_own_session(&mut command);
         self.members[index].agent = Some(self.testbed.machine(index).spawn(command).expect("the binary was copied"));
     }
@@ -343,7 +369,7 @@ impl TestCluster {
         command.args(["--inh-caps", "--ambient-caps"].map(|set| format!("{set}=-all,{capabilities}")));
         command.arg("--pdeathsig=keep").arg(self.base.join("tamada")).arg("run").arg(self.config(index));
         command.current_dir(&self.base).env("HOME", &self.base).stdin(Stdio::null()).stdout(Stdio::null());
-        command.envs(self.initdb_variable(index));
+        command.envs(self.initdb_variable(index)).envs([self.periods_variable()]);
         command.envs(self.dcs.environment(Some(index))).stderr(self.log_file(&self.members[index].name));
         in_own_session(&mut command);
         self.members[index].agent = Some(self.testbed.machine(index).spawn(command).expect("setpriv is installed"));

@@ -1,6 +1,7 @@
 //! Conditions that are brought about on real processes. Each must become an event, and end with the advised cure.
 //!
-//! The agents take about half a minute to record either, so a test causes all its conditions before it waits for one.
+//! The agents need several checkups to record either, so a test shortens their periods, and causes all its conditions
+//! before it waits for one.
 
 mod disks;
 mod equivalence;

@@ -3,7 +3,7 @@
 use std::os::unix::fs::MetadataExt as _;
 
 use super::Conditions;
-use crate::cluster::wait;
+use crate::cluster::{TestCluster, wait};
 use crate::init::hosts::Hosts;
 use crate::init::on_hosts;
 use crate::major_upgrade::three_members::{NAMES, leader, sql, try_sql};
@@ -21,7 +21,12 @@ fn await_value(hosts: &Hosts, host: usize, query: &str, expected: &str) {
 
 /// Two members, each with its data and its store on one small disk, and a witness. The test is given the leader.
 fn on_small_disks(parameters: &'static str, test: fn(Hosts, usize)) {
+    on_small_disks_and(|_| (), parameters, test);
+}
+
+fn on_small_disks_and(prepare: fn(&mut TestCluster), parameters: &'static str, test: fn(Hosts, usize)) {
     on_hosts(3, move |mut hosts| {
+        prepare(&mut hosts.cluster);
         hosts.succeeds(0, "tamada init --name main db1=10.0.0.1 db2=10.0.0.2 --witness 10.0.0.3");
         let parameters = format!("max_wal_size: 48MB, min_wal_size: 32MB, wal_keep_size: 16MB, {parameters}");
         let paths = "s|/var/lib/postgresql/main|/var/lib/disk|";
@@ -58,7 +63,7 @@ fn assert_recovered(hosts: &Hosts) {
 #[test]
 #[ignore = "make test-all"]
 fn disks_that_a_slot_has_filled_recover_by_a_command() {
-    on_small_disks("", |hosts, primary| {
+    on_small_disks_and(TestCluster::shorten_periods, "", |hosts, primary| {
         await_value(&hosts, primary, "show max_slot_wal_keep_size", "80MB");
         edit(&hosts, "-p max_slot_wal_keep_size=-1 -s 'slots.backup={type: physical}'");
         for host in 0..2 {
@@ -188,7 +193,7 @@ fn an_abandoned_slot_is_given_up_before_it_fills_a_disk() {
 #[ignore = "make test-all"]
 fn a_lost_logical_slot_is_created_again_only_on_request() {
     const STATE: &str = "select wal_status from pg_replication_slots where slot_name = 'cdc'";
-    Hosts::with_a_past(|mut hosts| {
+    Hosts::with_short_periods(|mut hosts| {
         edit(&hosts, "-p wal_level=logical -p wal_keep_size=16MB -p max_slot_wal_keep_size=48MB");
         (0..2).for_each(|host| await_value(&hosts, host, "show max_slot_wal_keep_size", "48MB"));
         hosts.succeeds(0, "tamadactl restart main --force");

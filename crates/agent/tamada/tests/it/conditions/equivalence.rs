@@ -14,7 +14,7 @@ fn sql(hosts: &Hosts, host: usize, statements: &str) {
 #[test]
 #[ignore = "make test-all"]
 fn differences_are_reported_until_they_are_cured_and_a_switchover_asks() {
-    Hosts::with_a_past(|hosts| {
+    Hosts::with_short_periods(|hosts| {
         let primary = leader(&hosts, 0, 1);
         let (replica, name) = (1 - primary, NAMES[1 - primary]);
         let install = |host: usize| {

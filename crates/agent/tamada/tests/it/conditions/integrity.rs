@@ -19,6 +19,7 @@ const NEXT_MULTIXACT: u32 = 1 << 30;
 #[ignore = "make test-all"]
 fn a_cluster_without_transaction_ids_switches_over_and_is_cured_as_advised() {
     let mut cluster = TestCluster::new(DcsKind::Etcd, 2);
+    cluster.shorten_periods();
     cluster.start(0);
     cluster.wait_for_cluster(0);
     cluster.configure(0, &json!({"synchronous_mode": true, "postgresql": {"parameters": {"autovacuum_naptime": 2}}}));
@@ -58,7 +59,7 @@ fn a_cluster_without_transaction_ids_switches_over_and_is_cured_as_advised() {
 #[test]
 #[ignore = "make test-all"]
 fn a_damaged_page_on_the_leader_is_cured_without_a_loss() {
-    Hosts::with_a_past(|hosts| {
+    Hosts::with_short_periods(|hosts| {
         let name = hosts.wait_for_replicas(0, 1);
         let leader = usize::from(name == "db2");
         // The rewrite bypasses the shared buffers, so the next query reads the file.
@@ -97,6 +98,7 @@ fn backdate_checkpoint(control: &std::path::Path) {
     fs::File::options().write(true).open(control).unwrap().write_all_at(&bytes, 0).unwrap();
 }
 
+/// This test keeps the real periods, so that the checkups are also tested as they are shipped.
 #[test]
 #[ignore = "make test-all"]
 fn checkpoints_that_fail_are_reported() {

@@ -10,7 +10,7 @@ use serde_json::json;
 use tamada_process::table;
 
 use super::Conditions;
-use crate::cluster::{TestCluster, pg_bin, poll_for, wait};
+use crate::cluster::{TestCluster, clock, pg_bin, poll_for, wait};
 use crate::dcs::DcsKind;
 use crate::init::hosts::Hosts;
 use crate::processes::{children, signal};
@@ -71,8 +71,9 @@ fn as_application(cluster: &TestCluster, index: usize, sql: &str) -> Option<Stri
 }
 
 /// Returns the cluster, its leader, and a file without which `app` admits no login.
-fn with_application() -> (TestCluster, usize, String) {
+fn with_application(prepare: fn(&mut TestCluster)) -> (TestCluster, usize, String) {
     let mut cluster = TestCluster::new(DcsKind::Etcd, 2);
+    prepare(&mut cluster);
     cluster.start_all();
     let leader = cluster.wait_for_cluster(1);
     cluster.configure(leader, &json!({"primary_stall_timeout": 4, "synchronous_mode": true}));
@@ -86,7 +87,7 @@ fn with_application() -> (TestCluster, usize, String) {
 
 #[test]
 fn a_leader_whose_application_database_is_damaged_hands_over_with_every_row() {
-    let (cluster, leader, file) = with_application();
+    let (cluster, leader, file) = with_application(|_| ());
     fs::remove_file(cluster.data_dir(leader).join(file)).unwrap();
     assert_eq!(as_application(&cluster, leader, "select"), None);
     // This starts a login check at once.
@@ -99,7 +100,7 @@ fn a_leader_whose_application_database_is_damaged_hands_over_with_every_row() {
 #[test]
 #[ignore = "make test-all"]
 fn a_leader_with_a_damaged_database_serves_the_others_unless_an_eligible_standby_admits_it() {
-    let (cluster, leader, file) = with_application();
+    let (cluster, leader, file) = with_application(TestCluster::shorten_periods);
     let (standby, postmaster) = (1 - leader, cluster.postmaster(leader));
     let (copy, aside) = (cluster.data_dir(standby).join(&file), cluster.data_dir(standby).with_extension("map"));
     let keeps_serving = || {
@@ -159,6 +160,7 @@ fn a_cause_that_replicates_moves_the_lock_only_when_the_leader_is_lost() {
 #[ignore = "make test-all"]
 fn locks_full_slots_and_a_replicas_crashes_are_events_and_leave_the_leader_alone() {
     let mut cluster = TestCluster::new(DcsKind::Etcd, 3);
+    cluster.shorten_periods();
     cluster.start(0);
     cluster.wait_for_cluster(0);
     cluster.configure(0, &json!({"primary_stall_timeout": 4}));
@@ -185,7 +187,11 @@ fn locks_full_slots_and_a_replicas_crashes_are_events_and_leave_the_leader_alone
     let codes = ["logins-wait", "connections-exhausted", "crash-loop"];
     while_crashing(&cluster, &[2], "startup", || {
         wait_for_cause(&cluster, 2, "times in a row: startup process");
+        let began = clock();
         codes.iter().for_each(|code| drop(cluster.begins(code)));
+        // The checks for stalls keep their real periods, and must have the time to err.
+        let is_replaced = || ([0, 1].map(|index| cluster.postmaster(index)) != postmasters).then_some(());
+        assert_eq!(poll_for(Duration::from_secs(45).saturating_sub(began.elapsed()), is_replaced), None);
     });
     for index in [0, 1] {
         wait("the sessions end", || {

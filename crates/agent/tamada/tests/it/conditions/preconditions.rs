@@ -30,6 +30,7 @@ fn wait_for_doctor(cluster: &TestCluster, text: &str) {
 fn a_filling_etcd_and_a_virtual_ip_on_another_host_are_reported() {
     with_machines(|| {
         let (mut cluster, _owners) = vip::configured_cluster(DcsKind::Etcd, 2, TIMING);
+        cluster.shorten_periods();
         for _ in 0..80 {
             cluster.etcdctl(&["put", "ballast", &"x".repeat(100_000)]);
         }
@@ -90,6 +91,7 @@ fn restart_consul(cluster: &mut TestCluster, leaves: bool) {
 #[ignore = "make test-all"]
 fn a_consul_agent_that_would_leave_and_unsafe_parameters_are_reported() {
     let mut cluster = TestCluster::new(DcsKind::Server(start_consul), 1);
+    cluster.shorten_periods();
     cluster.set_timing(TIMING);
     restart_consul(&mut cluster, true);
     cluster.start_all();
@@ -111,7 +113,7 @@ fn a_consul_agent_that_would_leave_and_unsafe_parameters_are_reported() {
 #[test]
 #[ignore = "make test-all"]
 fn a_cluster_from_init_meets_the_preconditions_until_its_slots_run_out() {
-    Hosts::with_a_past(|hosts| {
+    Hosts::with_short_periods(|hosts| {
         assert_eq!(hosts.doctor_finds("parameter-unsafe"), Some(None));
         let slots: String = (0..9).map(|number| format!(" -s slots.spare{number}.type=physical")).collect();
         hosts.succeeds(0, &format!("tamadactl edit-config --force{slots}"));

@@ -73,6 +73,7 @@ fn a_cancelled_first_backup_still_creates_the_stanza_and_a_joined_one_is_new() {
 #[ignore = "make test-all"]
 fn a_repository_that_fills_up_or_is_emptied_is_reported() {
     on_hosts(1, |mut hosts| {
+        hosts.cluster.shorten_periods();
         let shared = directory(&hosts, "shared");
         hosts.cluster.testbed.machine(0).mount(shared.as_ref(), 64 << 20);
         hosts.succeeds(0, &format!("tamada init --name main db1=10.0.0.1 --backup-repo {shared}"));

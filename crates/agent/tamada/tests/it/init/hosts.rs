@@ -50,7 +50,17 @@ impl Hosts {
     /// Runs a test on db1, db2 and a witness, at 10.0.0.1 to 10.0.0.3; the fourth host is spare. The cluster has switched
     /// over, lost its replica for a while, and changed `work_mem` to 7MB. Either member may be the leader.
     pub fn with_a_past(test: fn(Self)) {
+        Self::with_a_past_and(|_| (), test);
+    }
+
+    /// The same with [short periods](TestCluster::shorten_periods).
+    pub fn with_short_periods(test: fn(Self)) {
+        Self::with_a_past_and(TestCluster::shorten_periods, test);
+    }
+
+    fn with_a_past_and(prepare: fn(&mut TestCluster), test: fn(Self)) {
         super::on_hosts(4, move |mut hosts| {
+            prepare(&mut hosts.cluster);
             hosts.succeeds(0, "tamada init --name main db1=10.0.0.1 db2=10.0.0.2 --witness 10.0.0.3");
             for (host, name) in ["db1", "db2", "witness"].into_iter().enumerate() {
                 hosts.set_up(host, name);

@@ -3,9 +3,12 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
+use serde_json::Value;
+
 use super::hosts::Hosts;
 use super::{on_hosts, pooler};
 use crate::cluster::{pg_bin, wait};
+use crate::conditions::Conditions as _;
 
 /// The lines of each host's service, which include PostgreSQL's, and of PgBouncer. PostgreSQL logs checkpoints unasked.
 fn logs(hosts: &Hosts) -> Vec<Vec<String>> {
@@ -34,21 +37,27 @@ pub fn the_logs_fall_silent_also_in_a_pause(hosts: &Hosts) {
     hosts.succeeds(0, "tamadactl resume --wait");
 }
 
-/// The time covers the agents' periodic checks. An open dashboard runs `doctor`, as monitoring may.
+/// The time covers four shortened checkups, and the real periods of about a minute, such as those of autovacuum, of
+/// PgBouncer's statistics and of idle REST connections. An open dashboard runs `doctor`, as monitoring may.
 #[test]
 #[ignore = "make test-all"]
 fn periodic_checks_add_no_line() {
     let Some(recent) = pooler::recent() else { return };
     on_hosts(4, |mut hosts| {
+        hosts.cluster.shorten_periods();
         pooler::set_up(&mut hosts, pg_bin().to_str().unwrap(), &recent);
         let _pgbouncer = pooler::start_pgbouncer(&hosts, &recent);
         hosts.succeeds(0, pooler::ADD);
         hosts.wait_until_healthy(0);
         the_logs_fall_silent_also_in_a_pause(&hosts);
+        wait("what the checkups found during the setup has ended", || {
+            let is_open_finding = |event: &Value| event["open"] == true && event["finding"].is_object();
+            (!hosts.json("events")?.as_array()?.iter().any(is_open_finding)).then_some(())
+        });
         wait_for_silence(&hosts);
         let before = logs(&hosts);
-        #[expect(clippy::disallowed_methods, reason = "nothing may happen during two checkups")]
-        std::thread::sleep(Duration::from_secs(130));
+        #[expect(clippy::disallowed_methods, reason = "nothing may happen during the checkups")]
+        std::thread::sleep(Duration::from_secs(80));
         hosts.wait_until_healthy(0);
         let added = logs(&hosts).into_iter().zip(before).flat_map(|(mut now, before)| now.split_off(before.len()));
         assert_eq!(added.collect::<Vec<_>>(), [""; 0]);
