@@ -10,6 +10,6 @@ mod zookeeper;
 pub use consul::{ConsulNode, ConsulOptions, ConsulServer};
 pub use etcd2::Etcd2Server;
 pub use kubernetes::{KubernetesKind, KubernetesServer};
-pub use process::{Process, TempDir, program, wait_until};
+pub use process::{LIMIT, Process, TempDir, program};
 pub use server::{ClientSetup, DcsServer};
 pub use zookeeper::{Exhibitor, ExhibitorServer, ZooKeeperOperator, ZooKeeperServer};

@@ -16,7 +16,8 @@ use std::sync::{Once, mpsc};
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
-use tamada_testing::free_port;
+pub use tamada_testing::poll_for;
+use tamada_testing::{free_port, print_pressure_if_failing, wait_until};
 
 use crate::dcs::{DcsKind, TestDcs};
 pub use crate::processes::signal;
@@ -133,23 +134,9 @@ pub fn clock() -> Instant {
 }
 
 /// Polls until `check` returns a value. Panics after [`LIMIT`].
+#[track_caller]
 pub fn wait<T>(what: &str, check: impl FnMut() -> Option<T>) -> T {
-    poll_for(LIMIT, check).unwrap_or_else(|| panic!("timed out after {LIMIT:?} waiting until: {what}"))
-}
-
-#[expect(clippy::disallowed_methods, reason = "polls the state of another process")]
-pub fn poll_for<T>(limit: Duration, mut check: impl FnMut() -> Option<T>) -> Option<T> {
-    let start = clock();
-    loop {
-        let began = clock();
-        let found = check();
-        if found.is_some() || start.elapsed() >= limit {
-            return found;
-        }
-        // A check that opens a session or starts `doctor` would otherwise take most of a core. Short waits and cheap checks stay prompt.
-        let pause = (began.elapsed() * 4).min(start.elapsed() / 4);
-        std::thread::sleep(pause.clamp(Duration::from_millis(20), Duration::from_secs(2)));
-    }
+    wait_until(LIMIT, what, check)
 }
 
 impl TestCluster {
@@ -679,6 +666,7 @@ impl TestCluster {
 
 impl Drop for TestCluster {
     fn drop(&mut self) {
+        print_pressure_if_failing();
         self.stop_everything();
         if std::thread::panicking() {
             eprintln!("the cluster's files are kept in {}", self.base.display());

@@ -52,6 +52,7 @@ impl Demo {
 
 impl Drop for Demo {
     fn drop(&mut self) {
+        tamada_testing::print_pressure_if_failing();
         self.close_terminal();
     }
 }

@@ -2,7 +2,7 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use socket2::SockRef;
 use tamada_router::proxy::{Backend, BackendStatistics, Listeners, Options, Port, PortStatistics, Proxy, Routes};
@@ -18,13 +18,8 @@ pub const CANCEL: &[u8] = b"\0\0\0\x2c\x04\xd2\x16\x2ePID.0123456789abcdef012345
 pub const AUTHENTICATION_OK: &[u8] = b"R\0\0\0\x08\0\0\0\0";
 
 #[track_caller]
-#[expect(clippy::disallowed_methods, reason = "it polls for a condition, with a deadline")]
 pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
-    let start = Instant::now();
-    while !condition() {
-        assert!(start.elapsed() < TIMEOUT, "timed out waiting until {what}");
-        std::thread::sleep(Duration::from_millis(5));
-    }
+    tamada_testing::wait_until(TIMEOUT, what, || condition().then_some(()));
 }
 
 pub fn free_address() -> SocketAddr {

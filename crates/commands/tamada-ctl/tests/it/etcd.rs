@@ -2,14 +2,14 @@
 
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use hyper::Method;
 use serde_json::{Value, json};
 use tamada_api::client::{Call, CallError, Client, Password, Response};
-use tamada_testing::free_port;
+use tamada_testing::{free_port, wait_until};
 
 const BINARY: &str = "/usr/bin/etcd";
 /// It starts in well under a second; the machine may be busy.
@@ -44,13 +44,11 @@ impl Etcd {
     }
 
     fn wait_until_it_answers(&mut self) {
-        let deadline = Instant::now() + START_TIMEOUT;
-        while self.try_call("range", json!({"key": encoded("/")})).is_err() {
-            assert!(Instant::now() < deadline, "etcd does not answer");
+        wait_until(START_TIMEOUT, "etcd answers", || {
             let ended = self.child.try_wait().expect("our child");
             assert!(ended.is_none(), "etcd ended by itself: {ended:?}");
-            std::thread::yield_now();
-        }
+            self.try_call("range", json!({"key": encoded("/")})).ok()
+        });
     }
 
     pub fn put(&self, key: &str, value: &str) {

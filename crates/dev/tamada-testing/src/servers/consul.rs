@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::servers::{ClientSetup, DcsServer, Process, TempDir, program, wait_until};
+use crate::servers::{ClientSetup, DcsServer, LIMIT, Process, TempDir, program};
+use crate::wait_until;
 use crate::{Pki, free_port};
 
 const ADMIN_TOKEN: &str = "00000000-0000-4000-8000-0000000000ad";
@@ -92,7 +93,7 @@ impl ConsulServer {
 
     /// The index in `nodes` of the Raft leader.
     pub fn leader(&self) -> usize {
-        wait_until("Consul has a leader", || {
+        wait_until(LIMIT, "Consul has a leader", || {
             let leader = self.expect("GET", "status/leader", "");
             self.nodes.iter().position(|node| leader == node.raft.to_string())
         })

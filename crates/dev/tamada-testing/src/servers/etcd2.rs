@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::servers::{ClientSetup, DcsServer, Process, TempDir, wait_until};
+use crate::servers::{ClientSetup, DcsServer, LIMIT, Process, TempDir};
+use crate::wait_until;
 use crate::{Pki, free_port};
 
 /// `root:root` in Base64.
@@ -95,7 +96,7 @@ impl Etcd2Server {
 
     /// Repeats a request to the first node, as root, until it succeeds. Returns the body of the response.
     pub fn expect(&self, method: &str, path: &str, body: &str) -> String {
-        wait_until(&format!("etcd accepts {method} {path}"), || succeeds(self.addresses[0], method, path, body))
+        wait_until(LIMIT, &format!("etcd accepts {method} {path}"), || succeeds(self.addresses[0], method, path, body))
     }
 
     fn wait_until_ready(&mut self) {

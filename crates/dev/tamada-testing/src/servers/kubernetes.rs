@@ -6,7 +6,8 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-use crate::servers::{ClientSetup, DcsServer, Process, TempDir, program, wait_until};
+use crate::servers::{ClientSetup, DcsServer, LIMIT, Process, TempDir, program};
+use crate::wait_until;
 use crate::{Pki, free_port};
 
 const ADMIN: &str = "admin";
@@ -166,7 +167,7 @@ impl KubernetesServer {
     fn wait_until_users_get(&self, expected: u16) {
         for kind in KubernetesKind::ALL {
             let status = || curl(&self.pki, self.port, kind.name(), "GET", "/api/v1/namespaces/none/pods", None).0;
-            wait_until(&format!("the server answers {expected}"), || (status() == expected).then_some(()));
+            wait_until(LIMIT, &format!("the server answers {expected}"), || (status() == expected).then_some(()));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Child processes, temporary directories and waiting, for all test servers.
+//! Child processes and temporary directories, for all test servers.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -10,27 +10,14 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 
-use crate::clock;
+use crate::{print_pressure_if_failing, wait_until};
 
-/// The timeout of every wait. It is generous, so that a busy machine does not fail a test.
-const LIMIT: Duration = Duration::from_secs(180);
+/// The timeout of every wait for a server. It is generous, so that a busy machine does not fail a test.
+pub const LIMIT: Duration = Duration::from_secs(180);
 
 /// The program `name` in the directory that `variable` names, or else on `PATH`.
 pub fn program(variable: &str, name: &str) -> PathBuf {
     std::env::var_os(variable).map_or_else(|| name.into(), |directory| Path::new(&directory).join(name))
-}
-
-/// Polls until `check` returns a value, and panics after three minutes.
-#[expect(clippy::disallowed_methods, reason = "polls the state of another process")]
-pub fn wait_until<T>(what: &str, mut check: impl FnMut() -> Option<T>) -> T {
-    let start = clock::now();
-    loop {
-        if let Some(found) = check() {
-            return found;
-        }
-        assert!(start.elapsed() < LIMIT, "timed out after {LIMIT:?} waiting until: {what}");
-        std::thread::sleep((start.elapsed() / 8).clamp(Duration::from_millis(20), Duration::from_millis(500)));
-    }
 }
 
 /// A directory that every user can read. It is removed when dropped.
@@ -98,7 +85,7 @@ impl Process {
     pub fn wait_until_ready(&mut self, mut is_ready: impl FnMut() -> bool) {
         let program = self.command.get_program().display().to_string();
         let child = self.child.as_mut().expect("the process was started");
-        wait_until(&format!("{program} is ready"), || {
+        wait_until(LIMIT, &format!("{program} is ready"), || {
             let status = child.try_wait().expect("the process is a child of the test");
             assert!(status.is_none(), "{program} exited with {status:?}");
             is_ready().then_some(())
@@ -135,6 +122,7 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
+        print_pressure_if_failing();
         self.kill();
         if std::thread::panicking() {
             let log = self.log();

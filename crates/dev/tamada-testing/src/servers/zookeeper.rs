@@ -126,7 +126,7 @@ impl ZooKeeperServer {
     /// The ensemble's leader. No server may be frozen.
     pub fn leader(&self) -> usize {
         let is_leader = |index: &usize| self.command(*index, "srvr").contains("Mode: leader");
-        crate::servers::wait_until("ZooKeeper has a leader", || (0..self.addresses.len()).find(is_leader))
+        crate::wait_until(super::LIMIT, "ZooKeeper has a leader", || (0..self.addresses.len()).find(is_leader))
     }
 
     pub fn wait_until_serving(&mut self) {

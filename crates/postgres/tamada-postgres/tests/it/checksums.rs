@@ -2,19 +2,16 @@
 
 use std::os::unix::fs::FileExt as _;
 use std::process::Command;
-use std::time::Duration;
 
 use tamada_model::*;
+use tamada_testing::wait_until_async;
 
 use crate::node::{Node, TIMEOUT, bin_dir, fast_stop};
 
 async fn until_damaged(node: &Node, databases: usize) {
-    let counted = async {
-        while node.postgres.inspector().upkeep().await.unwrap().server.checksums.unwrap().failures.len() != databases {
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-    };
-    tokio::time::timeout(TIMEOUT, counted).await.unwrap();
+    let checksums = async || node.postgres.inspector().upkeep().await.unwrap().server.checksums.unwrap();
+    let are_counted = async || (checksums().await.failures.len() == databases).then_some(());
+    wait_until_async(TIMEOUT, "the damaged databases are counted", are_counted).await;
 }
 
 #[tokio::test]

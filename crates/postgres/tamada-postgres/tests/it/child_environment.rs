@@ -1,13 +1,13 @@
 //! The environment of the programs that the agent runs.
 
 use std::fs;
-use std::time::{Duration, Instant};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::json;
 use tamada_backup::*;
 use tamada_model::*;
 use tamada_postgres::{Callback, CancelToken};
+use tamada_testing::wait_until_async;
 
 use crate::node::{Node, PROMOTE, TIMEOUT, document, fast_stop};
 use crate::restore::use_repository;
@@ -62,13 +62,9 @@ async fn scripts_and_postgres_inherit_no_secret_and_no_raised_limit() {
     node.sql(&format!("COPY (SELECT WHERE false) TO PROGRAM '{DUMP} > {}/postgres'", node.dir().display())).await;
     node.run(Job::Stop(fast_stop())).await;
 
-    let started = Instant::now();
     for program in ["method", "callback", "pre_promote", "post_bootstrap", "before_stop", "postgres"] {
         let file = node.dir().join(program);
-        while !file.exists() {
-            assert!(started.elapsed() < TIMEOUT, "{program} did not run");
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
+        wait_until_async(TIMEOUT, &format!("{program} has run"), async || file.exists().then_some(())).await;
         let environment = fs::read_to_string(file).unwrap();
         assert_eq!(environment.lines().last(), Some("open files: 500"), "{program}");
         for (name, value) in VARIABLES {
@@ -140,10 +136,7 @@ async fn a_lock_path_in_the_environment_does_not_open_a_withheld_stanza() {
     a.postgres.pgbackrest().withhold_stanza(Some(true)).await.unwrap();
     a.sql("CREATE TABLE t (); SELECT pg_switch_wal()").await;
     let archived = "SELECT archived_count FROM pg_stat_archiver WHERE archived_count + failed_count > 0";
-    let started = Instant::now();
-    while a.sql(archived).await.is_none() && started.elapsed() < TIMEOUT {
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    wait_until_async(TIMEOUT, "the archiver has made an attempt", async || a.sql(archived).await).await;
     assert_eq!(a.sql(archived).await.as_deref(), Some("0"));
     a.postgres.pgbackrest().withhold_stanza(Some(false)).await.unwrap();
     assert_eq!(a.postgres.archive_current_wal().await.unwrap(), JobEnd::Done);

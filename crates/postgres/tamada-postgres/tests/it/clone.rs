@@ -287,6 +287,7 @@ async fn a_stopped_standby_starts_again_and_follows() {
     standby.until("it streams", Node::streams).await;
 }
 
+/// Its callers interrupt a job, which can end within the shortest pause of `wait_until_async`.
 pub async fn await_file(path: &std::path::Path) {
     let started = Instant::now();
     while !path.exists() {

@@ -2,10 +2,11 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::Value;
 use tamada_model::*;
+use tamada_testing::{poll_for_async, timed_out, wait_until_async};
 
 use crate::node::{Node, PROMOTE, TIMEOUT, document};
 
@@ -30,21 +31,22 @@ impl Node {
 
     /// Runs HA cycles until a new session shows that value.
     pub async fn until_shows(&self, name: &str, value: &str) {
-        let started = Instant::now();
-        while self.sql(&format!("SHOW {name}")).await.as_deref() != Some(value) {
-            assert!(started.elapsed() < TIMEOUT, "{name} is not {value}: {:#?}", self.probe().await);
+        let shows = async || {
+            if self.sql(&format!("SHOW {name}")).await.as_deref() == Some(value) {
+                return Some(());
+            }
             self.probe().await;
-            tokio::time::sleep(Duration::from_millis(10)).await;
+            None
+        };
+        if poll_for_async(TIMEOUT, shows).await.is_none() {
+            timed_out(TIMEOUT, &format!("{name} is {value}: {:#?}", self.probe().await));
         }
     }
 
     async fn until_locked_out(&self) {
-        let started = Instant::now();
         let target = format!("host=127.0.0.1 port={} user=postgres password='secret of postgres'", self.config.port);
-        while tokio_postgres::connect(&target, tokio_postgres::NoTls).await.is_ok() {
-            assert!(started.elapsed() < TIMEOUT, "the server still accepts the superuser");
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+        let refusal = async || tokio_postgres::connect(&target, tokio_postgres::NoTls).await.err();
+        wait_until_async(TIMEOUT, "the server refuses the superuser", refusal).await;
     }
 
     fn append(&self, file: &str, line: &str) {

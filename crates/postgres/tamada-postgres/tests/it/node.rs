@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use tamada_model::*;
 use tamada_postgres::{JobHandle, Postgres, ProbeOptions};
 use tamada_process::table;
-use tamada_testing::free_port;
+use tamada_testing::{free_port, poll_for_async, print_pressure_if_failing, timed_out};
 
 /// Far longer than anything here takes. A test that reaches it has failed.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
@@ -240,15 +240,15 @@ impl Node {
 
     /// Probes until the condition holds.
     pub async fn until(&self, what: &str, condition: impl Fn(&PostgresFacts) -> bool) -> PostgresFacts {
-        let started = Instant::now();
-        loop {
+        let mut last = None;
+        let holds = async || {
             let facts = self.probe().await;
-            if condition(&facts) {
-                return facts;
-            }
-            assert!(started.elapsed() < TIMEOUT, "{what}: {facts:#?}");
-            tokio::time::sleep(Duration::from_millis(10)).await;
+            condition(last.insert(facts)).then_some(())
+        };
+        if poll_for_async(TIMEOUT, holds).await.is_none() {
+            timed_out(TIMEOUT, &format!("{what}: {last:#?}"));
         }
+        last.expect("the condition holds for them")
     }
 
     /// Waits until this standby has replayed what `other` has written.
@@ -386,6 +386,7 @@ pub async fn until_suspended(pid: i32) {
 
 impl Drop for Node {
     fn drop(&mut self) {
+        print_pressure_if_failing();
         let pid_file = self.config.data_dir.join("postmaster.pid");
         if let Some(pid) = std::fs::read_to_string(&pid_file).ok().and_then(|text| text.lines().next()?.parse().ok()) {
             stop_server(pid);

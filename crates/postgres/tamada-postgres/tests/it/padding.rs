@@ -7,6 +7,7 @@ use std::process::Command;
 
 use tamada_model::*;
 use tamada_postgres::Recheck;
+use tamada_testing::{poll_for_async, timed_out};
 
 use crate::node::{Node, PROMOTE, TIMEOUT, fast_stop, signal};
 use crate::restore::{pgbackrest, use_repository};
@@ -109,10 +110,8 @@ async fn refused(node: &Node, prepare: impl FnOnce(&Switched)) -> Switched {
     prepare(&segment);
     fs::remove_file(node.dir().join("held")).unwrap();
     Switched::on(node).await;
-    let deadline = tamada_os::clock::Deadline::after(TIMEOUT);
-    while !node.log().contains("archive command failed with exit code 45") {
-        assert!(!deadline.has_passed(), "{}", node.log());
-        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+    if poll_for_async(TIMEOUT, async || node.log().find("archive command failed with exit code 45")).await.is_none() {
+        timed_out(TIMEOUT, &format!("the archive command fails:\n{}", node.log()));
     }
     segment
 }

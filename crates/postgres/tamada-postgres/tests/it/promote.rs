@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 use tamada_model::*;
 use tamada_postgres::{Cancellation, JobHandle};
+use tamada_testing::{poll_for_async, timed_out, wait_until_async};
 
 use crate::node::{Node, PROMOTE, TIMEOUT, document, fast_stop};
 
@@ -63,10 +64,9 @@ async fn diverged_standby_acknowledges_no_commits() {
     let commit = tokio::spawn(async move { client.batch_execute("INSERT INTO t VALUES (-1)").await });
     let follow = Job::StartStandby { upstream: b.upstream(), role: Role::Replica, timeout: None };
     assert_eq!(a.run(follow).await, JobEnd::Done);
-    let started = Instant::now();
-    while a.log().matches("before current recovery point").count() < 2 {
-        assert!(started.elapsed() < TIMEOUT, "{}", a.log());
-        tokio::time::sleep(Duration::from_millis(20)).await;
+    let is_refused_twice = async || a.log().matches("before current recovery point").nth(1).map(drop);
+    if poll_for_async(TIMEOUT, is_refused_twice).await.is_none() {
+        timed_out(TIMEOUT, &format!("the timeline is refused twice:\n{}", a.log()));
     }
     assert!(!commit.is_finished(), "acknowledged, and only b has it");
     commit.abort();
@@ -194,11 +194,9 @@ async fn callbacks_run_on_every_change() {
     .await;
     primary.make_slot(&standby).await;
     let await_line = async |line: &str| {
-        let started = Instant::now();
-        while !std::fs::read_to_string(log(standby.dir())).unwrap_or_default().lines().any(|logged| logged == line) {
-            assert!(started.elapsed() < TIMEOUT, "no callback wrote: {line}");
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
+        let logged = || std::fs::read_to_string(log(standby.dir())).unwrap_or_default();
+        let has_line = async || logged().lines().position(|it| it == line);
+        wait_until_async(TIMEOUT, &format!("a callback writes {line}"), has_line).await;
     };
     assert_eq!(standby.run(crate::node::clone_from(&primary)).await, JobEnd::Done);
     await_line("on_start replica batman").await;

@@ -6,6 +6,7 @@ use rustix::process::Signal;
 use tamada_model::*;
 use tamada_postgres::{JobHandle, JobProgress, ProbeOptions, RunningPrimary};
 use tamada_process::table;
+use tamada_testing::wait_until_async;
 
 use crate::node::{Node, TIMEOUT, bin_dir, fast_stop, signal, until_suspended};
 
@@ -327,10 +328,6 @@ fn an_archive_command_that_the_agent_runs_ends_with_the_agent() {
         node.until("the command hangs", |_| sleeper(&node).is_some()).await;
         node
     });
-    let has_exited = async {
-        while !tamada_process::table::title(sleeper(&node).unwrap()).is_empty() {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    runtime().block_on(async { tokio::time::timeout(TIMEOUT, has_exited).await }).expect("the command's child exits");
+    let has_exited = || tamada_process::table::title(sleeper(&node).unwrap()).is_empty().then_some(());
+    runtime().block_on(wait_until_async(TIMEOUT, "the command's child exits", async || has_exited()));
 }

@@ -1,9 +1,8 @@
 //! Changing `synchronous_standby_names`.
 
-use std::time::Duration;
-
 use tamada_model::*;
 use tamada_postgres::PgError;
+use tamada_testing::wait_until_async;
 
 use crate::node::{Node, TIMEOUT};
 
@@ -26,11 +25,8 @@ async fn checkpointer_applies_sync_names_during_a_slow_checkpoint() {
     let slowly = tokio::spawn(async move { session.batch_execute(&format!("SELECT {backup}('slowly', false)")).await });
     let is_checkpointing = "SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'checkpointer' \
                  AND wait_event IS DISTINCT FROM 'CheckpointerMain'";
-    let started = std::time::Instant::now();
-    while node.sql(is_checkpointing).await.as_deref() != Some("1") {
-        assert!(started.elapsed() < TIMEOUT, "no checkpoint has begun");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    let has_begun = async || node.sql(is_checkpointing).await.filter(|count| count == "1");
+    wait_until_async(TIMEOUT, "a checkpoint has begun", has_begun).await;
     let names = only_b();
     node.postgres.standbys().set_sync_names(names.clone()).await.unwrap();
     let waits = |facts: &PostgresFacts| {

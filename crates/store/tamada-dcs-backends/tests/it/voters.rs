@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tamada_raft::transport::{Password, Security};
 use tamada_raft::{Client, Delete, Keys, Op, Outcome, Previous, StoreStatus, Submitted, Txn, Voter, VoterConfig};
-use tamada_testing::free_port;
+use tamada_testing::{free_port, wait_until_async};
 
 /// Only prevents a test from hanging.
 pub const LIMIT: Duration = Duration::from_secs(60);
@@ -83,15 +83,8 @@ impl Voters {
 }
 
 async fn until(client: &Client, condition: impl Fn(&StoreStatus) -> bool) -> StoreStatus {
-    let waiting = async {
-        loop {
-            match client.status(LIMIT).await {
-                Ok(status) if condition(&status) => return status,
-                Ok(_) | Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
-            }
-        }
-    };
-    tokio::time::timeout(LIMIT, waiting).await.expect("the voters form a cluster")
+    let status = async || client.status(LIMIT).await.ok().filter(&condition);
+    wait_until_async(LIMIT, "the voters form a cluster", status).await
 }
 
 pub async fn done(client: &Client, txn: Txn) -> Outcome {

@@ -5,8 +5,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use tamada_etcd_proto::RangeRequest;
-use tamada_testing::free_port;
-use tokio::time::{Instant, sleep};
+use tamada_testing::{free_port, wait_until_async};
 
 use crate::caller::GrpcClient;
 
@@ -44,17 +43,11 @@ impl Etcd {
     }
 
     async fn wait_until_ready(&self) {
-        let limit = Instant::now() + START_TIMEOUT;
-        while Instant::now() < limit {
-            if let Ok(caller) = GrpcClient::try_to(self.port).await {
-                let request = RangeRequest { key: b"anything".to_vec(), ..RangeRequest::default() };
-                if caller.send(request).await.is_ok() {
-                    return;
-                }
-            }
-            sleep(Duration::from_millis(50)).await;
-        }
-        panic!("etcd does not answer on port {}", self.port);
+        let read = async || {
+            let request = RangeRequest { key: b"anything".to_vec(), ..RangeRequest::default() };
+            GrpcClient::try_to(self.port).await.ok()?.send(request).await.ok()
+        };
+        wait_until_async(START_TIMEOUT, &format!("etcd answers on port {}", self.port), read).await;
     }
 }
 

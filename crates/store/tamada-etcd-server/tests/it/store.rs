@@ -7,7 +7,7 @@ use std::time::Duration;
 use tamada_etcd_server::{EtcdEndpoint, EtcdEndpointConfig};
 use tamada_raft::transport::{Security, TlsFiles};
 use tamada_raft::{Client, Consistency, Voter, VoterConfig};
-use tamada_testing::free_port;
+use tamada_testing::{free_port, wait_until_async};
 
 use crate::caller::GrpcClient;
 
@@ -80,12 +80,8 @@ impl Store {
 
 /// Waits until the Raft cluster is bootstrapped and has a leader.
 async fn wait_until_ready(client: &Client) {
-    let answered = async {
-        while client.read(Vec::new(), Consistency::Linearizable, TIMEOUT).await.is_err() {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(TIMEOUT, answered).await.expect("a new store answers");
+    let read = async || client.read(Vec::new(), Consistency::Linearizable, TIMEOUT).await.ok();
+    wait_until_async(TIMEOUT, "a new store answers", read).await;
 }
 
 fn endpoint_config(port: u16, auth: &EndpointAuth) -> EtcdEndpointConfig {

@@ -10,7 +10,7 @@ use tamada_raft::{
     Client, Compare, Consistency, Is, Keys, Op, Operand, Outcome, Previous, Put, Range, StoreStatus, Submitted, Txn,
     Update, Voter, VoterConfig, VoterFailure,
 };
-use tamada_testing::free_port;
+use tamada_testing::{free_port, poll_for_async, timed_out};
 
 /// Only guards against a hanging test; it is not an expected duration.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
@@ -120,21 +120,14 @@ impl Voters {
     pub async fn until(&self, index: usize, what: &str, condition: impl Fn(&StoreStatus) -> bool) -> StoreStatus {
         let client = self.client(index);
         let mut last = None;
-        let waiting = async {
-            loop {
-                if let Ok(status) = client.status(TIMEOUT).await {
-                    if condition(&status) {
-                        return status;
-                    }
-                    last = Some(status);
-                }
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
+        let holds = async || {
+            let status = client.status(TIMEOUT).await.ok()?;
+            condition(last.insert(status)).then_some(())
         };
-        match tokio::time::timeout(TIMEOUT, waiting).await {
-            Ok(status) => status,
-            Err(_) => panic!("{} timed out waiting until {what}: {last:#?}", self.address(index)),
+        if poll_for_async(TIMEOUT, holds).await.is_none() {
+            timed_out(TIMEOUT, &format!("{what}, on {}: {last:#?}", self.address(index)));
         }
+        last.expect("the condition holds for it")
     }
 
     /// Waits for a status warning that contains `words`, and returns it.

@@ -315,6 +315,7 @@ pub fn security() -> Security {
 
 impl Drop for Voters {
     fn drop(&mut self) {
+        tamada_testing::print_pressure_if_failing();
         for index in self.all() {
             self.kill(index);
         }

@@ -9,8 +9,8 @@ use tamada_dcs::conformance::times;
 use tamada_dcs::{Dcs, WriteResult};
 use tamada_dcs_backends::consul::Consul;
 use tamada_model::{ConsulConfig, DcsScope, Member, MemberName, Role, Secret, State};
-use tamada_os::clock::Deadline;
 use tamada_testing::servers::ConsulServer;
+use tamada_testing::wait_until_async;
 
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 pub const LONG_TTL: Duration = Duration::from_secs(120);
@@ -64,9 +64,5 @@ pub async fn leader(dcs: &Arc<dyn Dcs>) -> Option<String> {
 }
 
 pub async fn eventually(what: &str, mut attempt: impl AsyncFnMut() -> bool) {
-    let deadline = Deadline::after(TIMEOUT * 4);
-    while !attempt().await {
-        assert!(!deadline.has_passed(), "timed out waiting until: {what}");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    wait_until_async(TIMEOUT * 4, what, async || attempt().await.then_some(())).await;
 }

@@ -10,8 +10,8 @@ use tamada_dcs::conformance::times;
 use tamada_dcs::{Dcs, WriteResult};
 use tamada_dcs_backends::kubernetes::Kubernetes;
 use tamada_model::{Cluster, DcsScope, KubernetesAccess, KubernetesConfig, Member, Role, State};
-use tamada_os::clock::Deadline;
 use tamada_testing::servers::{KubernetesKind, KubernetesServer, TempDir};
+use tamada_testing::wait_until_async;
 
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 pub const LONG_TTL: Duration = Duration::from_secs(120);
@@ -115,11 +115,7 @@ pub fn assert_contains(text: impl Debug, part: &str) {
 }
 
 pub async fn eventually(what: &str, mut condition: impl AsyncFnMut() -> bool) {
-    let deadline = Deadline::after(TIMEOUT * 2);
-    while !condition().await {
-        assert!(!deadline.has_passed(), "timed out waiting until {what}");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    wait_until_async(TIMEOUT * 2, what, async || condition().await.then_some(())).await;
 }
 
 pub fn member(role: Role, state: State) -> Member {

@@ -7,7 +7,8 @@ use tamada_dcs::conformance::times;
 use tamada_dcs::{Renewal, WriteResult};
 use tamada_model::{Document, Member};
 use tamada_testing::free_port;
-use tamada_testing::servers::{DcsServer as _, ZooKeeperServer, wait_until};
+use tamada_testing::servers::{DcsServer as _, LIMIT, ZooKeeperServer};
+use tamada_testing::wait_until;
 
 use crate::zookeeper::relay::Relay;
 use crate::zookeeper::support::{TIMEOUT, assert_mentions, config, done, eventually, leader, open, open_with_ttl};
@@ -74,7 +75,7 @@ pub fn a_short_lived_client_leaves_no_session(server: &ZooKeeperServer) {
         let own = std::thread::scope(|scope| scope.spawn(run).join().unwrap());
         assert_eq!(own.len(), 1);
         let started = Instant::now();
-        wait_until("the session is closed", || (!sessions().contains(&own[0])).then_some(()));
+        wait_until(LIMIT, "the session is closed", || (!sessions().contains(&own[0])).then_some(()));
         assert!(started.elapsed() < TIMEOUT, "the session has expired, and was not closed");
     }
 }

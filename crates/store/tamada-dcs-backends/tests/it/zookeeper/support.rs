@@ -9,8 +9,8 @@ use tamada_dcs::conformance::times;
 use tamada_dcs::{Dcs, WriteResult};
 use tamada_dcs_backends::zookeeper::ZooKeeper;
 use tamada_model::{DcsScope, MemberName, Secret, ZooKeeperAcl, ZooKeeperConfig, ZooKeeperSession};
-use tamada_os::clock::Deadline;
 use tamada_testing::servers::ZooKeeperServer;
+use tamada_testing::wait_until_async;
 
 /// Long enough for any operation on a healthy server, even on a busy machine.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
@@ -64,9 +64,5 @@ pub async fn leader(dcs: &Arc<dyn Dcs>) -> Option<String> {
 }
 
 pub async fn eventually(what: &str, condition: impl AsyncFn() -> bool) {
-    let deadline = Deadline::after(TIMEOUT * 4);
-    while !condition().await {
-        assert!(!deadline.has_passed(), "timed out waiting until {what}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    wait_until_async(TIMEOUT * 4, what, async || condition().await.then_some(())).await;
 }

@@ -11,8 +11,9 @@ use openraft::network::{RPCOption, RaftNetwork, RaftNetworkFactory};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse};
 use openraft::{AnyError, Snapshot, Vote};
 use tamada_os::locked;
+use tamada_testing::wait_until_async;
 use tokio::task::JoinHandle;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::super::{
     Heartbeat, LeaderQuorum, NodeAddr, PreVote, Proposer, Quorum, Raft, StateMachine, Ticker, TickerNetwork,
@@ -295,26 +296,17 @@ impl Cluster {
     /// Retries on the current leader until the write is committed, as a client does. On a busy machine, the first
     /// leader after a start may be replaced at once.
     pub async fn put(&self, key: &str, value: &str) {
-        let confirmed = async {
-            while !self.node(self.leader().await).try_to_put(key, value).await {
-                sleep(Duration::from_millis(20)).await;
-            }
-        };
-        timeout(TIMEOUT, confirmed).await.expect("a leader that confirms");
+        let put = async || self.node(self.leader().await).try_to_put(key, value).await.then_some(());
+        wait_until_async(TIMEOUT, "a leader confirms the write", put).await;
     }
 
     /// A linearizable read, with the same retries as [`Self::put`].
     pub async fn get(&self, key: &str) -> Option<Bytes> {
-        let led = async {
-            loop {
-                let leader = self.node(self.leader().await);
-                if leader.raft.ensure_linearizable().await.is_ok() {
-                    return leader.local_value(key);
-                }
-                sleep(Duration::from_millis(20)).await;
-            }
+        let get = async || {
+            let leader = self.node(self.leader().await);
+            leader.raft.ensure_linearizable().await.is_ok().then(|| leader.local_value(key))
         };
-        timeout(TIMEOUT, led).await.expect("a leader that is still the leader")
+        wait_until_async(TIMEOUT, "a leader is still the leader", get).await
     }
 
     pub fn term(&self, index: usize) -> u64 {

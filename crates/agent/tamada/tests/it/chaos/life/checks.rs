@@ -61,7 +61,7 @@ impl Life {
             };
             check().map_err(pause).ok()
         });
-        found.unwrap_or_else(|| panic!("timed out after {LIMIT:?} waiting until {what}: {objection}"))
+        found.unwrap_or_else(|| tamada_testing::timed_out(LIMIT, &format!("{what}: {objection}")))
     }
 
     pub fn has_exited(&self, host: usize) -> bool {

@@ -1,0 +1,88 @@
+//! The one way in which tests poll for the state of another process, in a blocking and an async form.
+
+use std::time::{Duration, Instant};
+
+use crate::{clock, pressure};
+
+const SHORTEST_PAUSE: Duration = Duration::from_millis(20);
+const LONGEST_PAUSE: Duration = Duration::from_secs(2);
+
+/// Polls until `check` returns a value. Returns `None` after `limit`.
+#[expect(clippy::disallowed_methods, reason = "polls the state of another process")]
+pub fn poll_for<T>(limit: Duration, mut check: impl FnMut() -> Option<T>) -> Option<T> {
+    let start = clock::now();
+    loop {
+        let began = clock::now();
+        if let Some(found) = check() {
+            return Some(found);
+        }
+        std::thread::sleep(next_pause(start, began, limit)?);
+    }
+}
+
+/// Like [`poll_for`]. It also gives up on a check that alone takes longer than `limit`.
+pub async fn poll_for_async<T>(limit: Duration, mut check: impl AsyncFnMut() -> Option<T>) -> Option<T> {
+    let start = clock::now();
+    loop {
+        let began = clock::now();
+        // A check's future can be too large for the stack of an unoptimized test.
+        if let Some(found) = tokio::time::timeout(limit, Box::pin(check())).await.ok()? {
+            return Some(found);
+        }
+        tokio::time::sleep(next_pause(start, began, limit)?).await;
+    }
+}
+
+/// Polls until `check` returns a value. Panics after `limit`.
+#[track_caller]
+pub fn wait_until<T>(limit: Duration, what: &str, check: impl FnMut() -> Option<T>) -> T {
+    let Some(found) = poll_for(limit, check) else { timed_out(limit, what) };
+    found
+}
+
+/// Like [`wait_until`].
+pub async fn wait_until_async<T>(limit: Duration, what: &str, check: impl AsyncFnMut() -> Option<T>) -> T {
+    poll_for_async(limit, check).await.unwrap_or_else(|| timed_out(limit, what))
+}
+
+/// Fails the test, with the machine's pressure. For a caller of [`poll_for`] that describes the last state itself.
+#[track_caller]
+pub fn timed_out(limit: Duration, what: &str) -> ! {
+    panic!("timed out after {limit:?} waiting until: {what}\n{}", pressure())
+}
+
+/// The pause after the check that `began` then, or `None` if the wait is over.
+fn next_pause(start: Instant, began: Instant, limit: Duration) -> Option<Duration> {
+    let waited = start.elapsed();
+    (waited < limit).then(|| pause(began.elapsed(), waited))
+}
+
+/// A check that opens a session or starts `doctor` would otherwise take most of a core. Short waits and cheap checks
+/// stay prompt.
+fn pause(cost_of_check: Duration, waited: Duration) -> Duration {
+    (cost_of_check * 4).min(waited / 4).clamp(SHORTEST_PAUSE, LONGEST_PAUSE)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_costly_check_in_a_long_wait_backs_off() {
+        for (cost, waited, expected) in [(1, 60_000, 20), (100, 100, 25), (100, 60_000, 400), (5000, 60_000, 2000)] {
+            assert_eq!(pause(Duration::from_millis(cost), Duration::from_millis(waited)).as_millis(), expected);
+        }
+    }
+
+    #[test]
+    #[should_panic(expected = "waiting until: it rains\nthe machine's load")]
+    fn a_timeout_shows_the_pressure() {
+        wait_until(Duration::ZERO, "it rains", || None::<()>);
+    }
+
+    #[tokio::test]
+    async fn a_check_that_hangs_ends_the_async_wait() {
+        let hangs = async || std::future::pending::<Option<()>>().await;
+        assert_eq!(poll_for_async(Duration::from_millis(1), hangs).await, None);
+    }
+}
