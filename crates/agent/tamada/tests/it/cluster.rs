@@ -236,6 +236,11 @@ impl TestCluster {
         Duration::from_secs(self.timing.ttl.into())
     }
 
+    /// The user `postgres`, if the test runs as root.
+    pub fn other_user(&self) -> Option<rustix::process::Uid> {
+        self.user.is_other.then(|| rustix::process::Uid::from_raw(self.user.uid))
+    }
+
     pub fn command(&self, program: &Path) -> Command {
         let mut command = Command::new(program);
         if self.user.is_other {

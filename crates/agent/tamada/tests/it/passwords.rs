@@ -17,10 +17,6 @@ fn leader_and_replica(hosts: &Hosts) -> (usize, usize) {
     (leader, 1 - leader)
 }
 
-fn sql(hosts: &Hosts, host: usize, sql: &str) -> String {
-    hosts.succeeds(host, &format!("psql -AtXqc \"{sql}\"")).trim().to_owned()
-}
-
 fn show(hosts: &Hosts, host: usize, name: &str) -> String {
     hosts.succeeds(host, &format!("tamadactl password show {name}")).trim().to_owned()
 }
@@ -51,7 +47,7 @@ fn refused(hosts: &Hosts, host: usize, command: &str, expected: &str) {
 
 fn rotate_everything(hosts: &Hosts) {
     let (leader, replica) = leader_and_replica(hosts);
-    let receiver = || sql(hosts, replica, "select pid from pg_stat_wal_receiver");
+    let receiver = || hosts.sql(replica, "select pid from pg_stat_wal_receiver");
     let (before, mut secrets) = (receiver(), Vec::new());
     for (name, user) in ROLES {
         let [old, new] = rotate(hosts, replica, name);
@@ -87,22 +83,22 @@ fn set_and_remove_the_webhook(hosts: &Hosts) {
 /// The primary dies with rotations that its standby has not received, and misses further ones.
 fn lose_rotations_in_a_failover(hosts: &mut Hosts) {
     let (leader, replica) = leader_and_replica(hosts);
-    signal(sql(hosts, leader, "select pid from pg_stat_replication").parse().unwrap(), Signal::STOP);
+    signal(hosts.sql(leader, "select pid from pg_stat_replication").parse().unwrap(), Signal::STOP);
     let lost = ROLES.map(|(name, user)| (user, rotate(hosts, leader, name)));
     // A standby that confirms nothing leaves the quorum, and is then only promoted by hand.
     wait("commits wait for no standby", || {
-        sql(hosts, leader, "show synchronous_standby_names").is_empty().then_some(())
+        hosts.sql(leader, "show synchronous_standby_names").is_empty().then_some(())
     });
     hosts.cluster.kill_host(leader);
     let failover = format!("tamadactl failover --force --candidate db{}", replica + 1);
     wait("the standby is promoted", || {
         eprintln!("{:?}", hosts.run(replica, &failover));
-        (sql(hosts, replica, "select pg_is_in_recovery()") == "f").then_some(())
+        (hosts.sql(replica, "select pg_is_in_recovery()") == "f").then_some(())
     });
     for (user, [_, new]) in lost {
         wait("the new primary has the password", || logs_in(hosts, replica, user, &new).then_some(()));
     }
-    sql(hosts, replica, "set synchronous_commit = local; alter role replicator password 'only in SQL'");
+    hosts.sql(replica, "set synchronous_commit = local; alter role replicator password 'only in SQL'");
     for name in ["superuser", "superuser", "replication", "rewind", "restapi"] {
         rotate(hosts, replica, name);
     }

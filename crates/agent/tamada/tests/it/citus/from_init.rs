@@ -20,15 +20,15 @@ fn the_groups_share_a_store_and_a_backup_repository() {
             hosts.succeeds(host, &install.replace(pg_bin().to_str().unwrap(), &bin_dir));
             hosts.start(host);
         }
-        let sql = |query: &str| hosts.run(0, &format!("psql -AtXqc \"{query}\""));
-        wait("all members are registered", || sql("select count(*) from pg_dist_node").ok().filter(|n| n == "4\n"));
+        let sql = |query: &str| hosts.try_sql(0, query);
+        wait("all members are registered", || sql("select count(*) from pg_dist_node").ok().filter(|n| n == "4"));
 
         // An application's user reaches a worker as Citus connects, although the hosts are not among the clients.
         hosts.succeeds(3, "psql -Xc 'set citus.enable_ddl_propagation = off' -c \"create user app password 'x'\"");
         let login = |conninfo: &str| {
             hosts.run(0, &format!("psql -Xwc '' 'host=10.0.0.4 user=app dbname=postgres password=x {conninfo}'"))
         };
-        login(sql("show citus.node_conninfo").unwrap().trim()).unwrap();
+        login(&sql("show citus.node_conninfo").unwrap()).unwrap();
         assert!(login("sslmode=require").unwrap_err().contains("certificate"));
 
         // A rule for other clients goes before the one that asks for a certificate.

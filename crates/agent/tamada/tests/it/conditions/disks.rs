@@ -6,7 +6,7 @@ use super::Conditions;
 use crate::cluster::{TestCluster, wait};
 use crate::init::hosts::Hosts;
 use crate::init::on_hosts;
-use crate::major_upgrade::three_members::{NAMES, leader, sql, try_sql};
+use crate::major_upgrade::three_members::{NAMES, leader};
 
 const FREE_SPACE: &str = "tamada free-space /etc/tamada/tamada.yml";
 const NEXT_SEGMENT: &str = "set synchronous_commit = local; insert into t values (0); select pg_switch_wal()";
@@ -16,7 +16,7 @@ fn edit(hosts: &Hosts, options: &str) {
 }
 
 fn await_value(hosts: &Hosts, host: usize, query: &str, expected: &str) {
-    wait(&format!("{query} returns '{expected}'"), || (sql(hosts, host, query) == expected).then_some(()));
+    wait(&format!("{query} returns '{expected}'"), || (hosts.wait_for_sql(host, query) == expected).then_some(()));
 }
 
 /// Two members, each with its data and its store on one small disk, and a witness. The test is given the leader.
@@ -40,23 +40,20 @@ fn on_small_disks_and(prepare: fn(&mut TestCluster), parameters: &'static str, t
         }
         hosts.set_up(2, "witness");
         let primary = leader(&hosts, 0, 1);
-        sql(&hosts, primary, "create table t as select 1 as n");
+        hosts.wait_for_sql(primary, "create table t as select 1 as n");
         test(hosts, primary);
     });
 }
 
 fn fill_with_wal(hosts: &Hosts, primary: usize) {
     wait("the primary fails", || {
-        try_sql(hosts, primary, NEXT_SEGMENT)
-            .and_then(|_| try_sql(hosts, primary, "checkpoint"))
-            .is_none()
-            .then_some(())
+        hosts.try_sql(primary, NEXT_SEGMENT).and_then(|_| hosts.try_sql(primary, "checkpoint")).err()
     });
     (0..2).for_each(|host| hosts.cluster.testbed.machine(host).fill(&hosts.home(host).join("disk")));
 }
 
 fn assert_recovered(hosts: &Hosts) {
-    wait("a member takes writes", || (0..2).find_map(|host| try_sql(hosts, host, "insert into t values (2)")));
+    wait("a member takes writes", || (0..2).find_map(|host| hosts.try_sql(host, "insert into t values (2)").ok()));
     (0..2).for_each(|host| await_value(hosts, host, "select sum(distinct n) from t", "3"));
 }
 
@@ -74,8 +71,8 @@ fn disks_that_a_slot_has_filled_recover_by_a_command() {
             hosts.succeeds(primary, &format!("df -m --output={what} disk | tail -1")).trim().parse().unwrap()
         };
         wait("the slot has nearly filled the disk", || {
-            sql(&hosts, primary, NEXT_SEGMENT);
-            sql(&hosts, primary, "checkpoint");
+            hosts.wait_for_sql(primary, NEXT_SEGMENT);
+            hosts.wait_for_sql(primary, "checkpoint");
             (free("avail") <= 60).then_some(())
         });
         hosts.succeeds(primary, &format!("mkdir disk/many; cd disk/many; seq {} | xargs touch", free("iavail") - 300));
@@ -97,7 +94,7 @@ fn disks_that_a_slot_has_filled_recover_by_a_command() {
         assert_recovered(&hosts);
         for host in [leader(&hosts, 0, 1), 0, 1] {
             await_value(&hosts, host, "select count(*) from pg_replication_slots where slot_name = 'backup'", "0");
-            sql(&hosts, host, "checkpoint");
+            hosts.wait_for_sql(host, "checkpoint");
         }
         codes.iter().for_each(|code| drop(hosts.ends(code)));
     });
@@ -151,7 +148,7 @@ fn assert_moves_its_wal(parameters: &'static str) {
         hosts.succeeds(primary, &format!("touch $(dirname {pgpass})/$(echo $PWD/disk/data | tr / _).unarchived"));
         let ready = "cd disk/data/pg_wal; ls archive_status | sed -n 's/.ready$//p' | grep -v backup";
         while hosts.succeeds(primary, ready).lines().count() < 8 {
-            sql(&hosts, primary, NEXT_SEGMENT);
+            hosts.wait_for_sql(primary, NEXT_SEGMENT);
         }
         let sums = hosts.succeeds(primary, &format!("{ready} | xargs cksum"));
         hosts.switch_over_with(0, &format!("--candidate {}", NAMES[1 - primary]));
@@ -177,10 +174,10 @@ fn an_abandoned_slot_is_given_up_before_it_fills_a_disk() {
         }
         // This is more WAL than a disk holds.
         for rows in 2..26 {
-            sql(&hosts, primary, NEXT_SEGMENT);
-            sql(&hosts, primary, "checkpoint");
+            hosts.wait_for_sql(primary, NEXT_SEGMENT);
+            hosts.wait_for_sql(primary, "checkpoint");
             await_value(&hosts, 1 - primary, "select count(*) from t", &rows.to_string());
-            sql(&hosts, 1 - primary, "checkpoint");
+            hosts.wait_for_sql(1 - primary, "checkpoint");
         }
         hosts.event("slot-recreated", |event| event["kind"] == "slot-recreated" && event["subject"] == "backup");
         await_value(&hosts, primary, HAS_SLOT, "1");
@@ -200,7 +197,7 @@ fn a_lost_logical_slot_is_created_again_only_on_request() {
         (0..2).for_each(|host| await_value(&hosts, host, "show wal_level", "logical"));
         let first = leader(&hosts, 0, 1);
         let second = 1 - first;
-        sql(&hosts, first, "create table t (n int)");
+        hosts.wait_for_sql(first, "create table t (n int)");
         edit(&hosts, "-s 'slots.cdc={type: logical, database: postgres, plugin: test_decoding}'");
         await_value(&hosts, first, STATE, "reserved");
 
@@ -208,8 +205,8 @@ fn a_lost_logical_slot_is_created_again_only_on_request() {
         hosts.cluster.kill_host(second);
         hosts.wait_for_replicas(2, 0);
         for _ in 0..7 {
-            sql(&hosts, first, NEXT_SEGMENT);
-            sql(&hosts, first, "checkpoint");
+            hosts.wait_for_sql(first, NEXT_SEGMENT);
+            hosts.wait_for_sql(first, "checkpoint");
         }
         await_value(&hosts, first, STATE, "lost");
         hosts.start(second);
@@ -221,10 +218,10 @@ fn a_lost_logical_slot_is_created_again_only_on_request() {
         hosts.start(first);
         hosts.wait_for_replicas(2, 1);
         hosts.begins("slot-lost");
-        assert_eq!(sql(&hosts, second, STATE), "");
+        assert_eq!(hosts.wait_for_sql(second, STATE), "");
         let create = "SELECT pg_create_logical_replication_slot('cdc', 'test_decoding')";
         assert!(hosts.finding("slot-lost")["hint"].as_str().unwrap().contains(create));
-        sql(&hosts, second, create);
+        hosts.wait_for_sql(second, create);
         await_value(&hosts, first, STATE, "reserved");
         hosts.ends("slot-lost");
     });

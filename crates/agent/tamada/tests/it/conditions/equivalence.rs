@@ -3,11 +3,10 @@
 use super::Conditions;
 use crate::cluster::{pg_bin, wait};
 use crate::init::hosts::Hosts;
-use crate::major_upgrade::three_members::{NAMES, SOCKETS, leader};
+use crate::major_upgrade::three_members::{NAMES, leader};
+use crate::sql::Session;
 
-fn sql(hosts: &Hosts, host: usize, statements: &str) {
-    hosts.succeeds(host, &format!("psql -h {SOCKETS} -Xq -v ON_ERROR_STOP=1 postgres <<'END'\n{statements}\nEND"));
-}
+const SHOP: Session<'_> = Session { database: "shop", ..Session::DEFAULT };
 
 /// A library's relative path is in the data directory, so only the leader has it. The hosts share all else, and the
 /// catalogs are changed to what another host would have written.
@@ -23,19 +22,26 @@ fn differences_are_reported_until_they_are_cured_and_a_switchover_asks() {
             hosts.succeeds(host, &format!("cp {libdir}/autoinc.so {data}/counter.so"));
         };
         install(primary);
-        sql(
-            &hosts,
+        hosts.sql_in(
             primary,
-            "create database shop template template0 encoding utf8;
-            create database abroad;
-            update pg_database set datcollate = 'xx_XX' where datname = 'abroad';
-            \\c shop
-            create function count_up() returns trigger language c as './counter', 'autoinc';
-            create extension citext;
-            update pg_extension set extversion = '99.0' where extname = 'citext';
-            create collation used (provider = icu, locale = 'de', version = '1.2');
-            create collation unused (provider = icu, locale = 'de', version = '3.4');
-            create table names (name text collate used primary key);",
+            Session::DEFAULT,
+            &[
+                "create database shop template template0 encoding utf8",
+                "create database abroad",
+                "update pg_database set datcollate = 'xx_XX' where datname = 'abroad'",
+            ],
+        );
+        hosts.sql_in(
+            primary,
+            SHOP,
+            &[
+                "create function count_up() returns trigger language c as './counter', 'autoinc'",
+                "create extension citext",
+                "update pg_extension set extversion = '99.0' where extname = 'citext'",
+                "create collation used (provider = icu, locale = 'de', version = '1.2')",
+                "create collation unused (provider = icu, locale = 'de', version = '3.4')",
+                "create table names (name text collate used primary key)",
+            ],
         );
         let codes = ["collation-differs", "locale-missing", "library-missing", "extension-missing"];
         for code in codes {
@@ -64,14 +70,11 @@ fn differences_are_reported_until_they_are_cured_and_a_switchover_asks() {
         hosts.event("of the switchover", |event| event["kind"] == "switchover" && event.to_string().contains(&warning));
 
         install(replica);
-        sql(
-            &hosts,
+        hosts.sql_in(replica, Session::DEFAULT, &["drop database abroad"]);
+        hosts.sql_in(
             replica,
-            "drop database abroad;
-            \\c shop
-            drop extension citext;
-            reindex database shop;
-            alter collation public.used refresh version;",
+            SHOP,
+            &["drop extension citext", "reindex database shop", "alter collation public.used refresh version"],
         );
         for code in codes {
             hosts.ends(code);

@@ -9,7 +9,6 @@ use super::Conditions as _;
 use crate::cluster::{TestCluster, pg_bin, wait};
 use crate::dcs::DcsKind;
 use crate::init::hosts::Hosts;
-use crate::major_upgrade::three_members::{sql, try_sql};
 
 /// Beyond the point where any version refuses new IDs.
 const NEXT_ID: u32 = (1 << 31) - 500_000;
@@ -64,11 +63,12 @@ fn a_damaged_page_on_the_leader_is_cured_without_a_loss() {
         let leader = usize::from(name == "db2");
         // The rewrite bypasses the shared buffers, so the next query reads the file.
         for statement in ["CREATE TABLE t WITH (autovacuum_enabled = off) AS SELECT 7", "VACUUM FULL t"] {
-            sql(&hosts, leader, statement);
+            hosts.wait_for_sql(leader, statement);
         }
-        let file = sql(&hosts, leader, "SELECT current_setting('data_directory') || '/' || pg_relation_filepath('t')");
+        let file =
+            hosts.wait_for_sql(leader, "SELECT current_setting('data_directory') || '/' || pg_relation_filepath('t')");
         fs::File::options().write(true).open(file).unwrap().write_all_at(b"damage", 4000).unwrap();
-        assert_eq!(try_sql(&hosts, leader, "TABLE t"), None);
+        assert_eq!(hosts.try_sql(leader, "TABLE t").ok(), None);
 
         hosts.begins("checksum-failures");
         let (found, reinit) = (hosts.finding("checksum-failures").to_string(), format!("tamadactl reinit main {name}"));
@@ -78,7 +78,7 @@ fn a_damaged_page_on_the_leader_is_cured_without_a_loss() {
         assert_eq!(hosts.finding("checksum-failures")["status"], "warning");
         hosts.succeeds(0, &format!("{reinit} --force"));
         hosts.ends("checksum-failures");
-        assert_eq!(sql(&hosts, leader, "TABLE t"), "7");
+        assert_eq!(hosts.wait_for_sql(leader, "TABLE t"), "7");
     });
 }
 

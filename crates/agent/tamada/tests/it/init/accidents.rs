@@ -1,10 +1,13 @@
 //! What an operator or the distribution does to a host beside Tamada.
 
+use std::time::Duration;
+
 use super::backups_setup::directory;
 use super::hosts::Hosts;
 use super::restore::install;
 use crate::cluster::wait;
 use crate::doctor::doctor_command;
+use crate::sql::Session;
 
 const WITNESS: usize = 2;
 const NAMES: [&str; 2] = ["db1", "db2"];
@@ -24,7 +27,8 @@ fn shows(hosts: &Hosts, command: &str, texts: &[&str]) -> String {
 }
 
 fn commit(hosts: &Hosts, host: usize, sql: &str) {
-    wait(&format!("{sql} commits"), || hosts.run(host, &format!("timeout 60 psql -Xc \"{sql}\"")).ok());
+    let session = Session { timeout: Some(Duration::from_secs(60)), ..Session::DEFAULT };
+    wait(&format!("{sql} commits"), || hosts.try_sql_in(host, session, &[sql]).ok());
 }
 
 #[test]

@@ -8,8 +8,11 @@ use rustix::process::Signal;
 use super::hosts::Hosts;
 use super::{on_hosts, refused};
 use crate::cluster::{signal, wait};
+use crate::sql::Session;
 
 pub const ADOPT: &str = "tamada init --adopt --name main db1=10.0.0.1 db2=10.0.0.2 --witness 10.0.0.3";
+/// An adopted server keeps its port.
+const ADOPTED: Session<'_> = Session { port: 5433, ..Session::DEFAULT };
 /// The state directory under a host's home.
 const STATE: &str = "postgresql/main";
 
@@ -56,8 +59,8 @@ fn psql(statement: &str) -> String {
     format!("psql -XAtq -p 5433 postgres -c \"{statement}\"")
 }
 
-fn sql(hosts: &Hosts, host: usize, statement: &str) -> String {
-    hosts.succeeds(host, &psql(statement)).trim().to_owned()
+pub(super) fn sql(hosts: &Hosts, host: usize, statement: &str) -> String {
+    hosts.sql_in(host, ADOPTED, &[statement])
 }
 
 fn process(hosts: &Hosts, kind: &str) -> String {
@@ -138,14 +141,16 @@ fn a_debian_server_waits_for_the_voters_restarts_once_and_can_be_rewound() {
         hosts.succeeds(0, "tamadactl export | tamadactl apply - --check --prune");
 
         hosts.cluster.kill_host(0);
-        wait("db2 is promoted", || hosts.run(1, &psql("insert into t values (2)")).ok());
+        wait("db2 is promoted", || hosts.try_sql_in(1, ADOPTED, &["insert into t values (2)"]).ok());
         let diverge = "rm -f data/postmaster.pid; echo 'begin; insert into t values (9); abort' | postgres --single -D data/ \
                        -c synchronous_commit=local postgres";
         wait("the former primary has diverged", || hosts.run(0, diverge).ok());
         hosts.start(0);
         assert_eq!(hosts.wait_for_replicas(1, 1), "db2");
         wait_for_log(&hosts, "rewinding from last common checkpoint");
-        wait("db1 has db2's rows", || hosts.run(0, &psql("select sum(n) from t")).ok().filter(|sum| sum == "3\n"));
+        wait("db1 has db2's rows", || {
+            hosts.try_sql_in(0, ADOPTED, &["select sum(n) from t"]).ok().filter(|sum| sum == "3")
+        });
     });
 }
 

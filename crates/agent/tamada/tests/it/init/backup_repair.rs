@@ -1,6 +1,6 @@
 //! Backups after something went wrong: a gap in the archive, and a stanza that could not be created.
 
-use super::backups_setup::{archive_wal, directory, leader, sql};
+use super::backups_setup::{archive_wal, directory, leader};
 use super::hosts::Hosts;
 use super::{on_hosts, refused};
 use crate::cluster::wait;
@@ -17,7 +17,7 @@ fn a_gap_gets_a_backup_after_a_failover_and_after_a_failed_verification() {
         hosts.succeeds(0, &format!("tamadactl backups setup --force --repo {shared}"));
         let lose_a_segment = |hosts: &Hosts, primary| {
             let [lost, _] = [(); 2].map(|()| {
-                sql(hosts, primary, "select txid_current()");
+                hosts.sql(primary, "select txid_current()");
                 archive_wal(hosts, primary)
             });
             hosts.succeeds(2, &format!("rm {shared}/archive/main/*/*/{lost}-*"));
@@ -82,9 +82,9 @@ fn a_repository_that_fills_up_or_is_emptied_is_reported() {
         wait_for_log(&hosts, 0, "finished the expiry", 1);
         let doctor = || hosts.run(0, "tamadactl doctor").unwrap_or_else(|output| output);
 
-        sql(&hosts, 0, "create table t as select generate_series(1, 5000)");
-        sql(&hosts, 0, "checkpoint");
-        let file = sql(&hosts, 0, "select current_setting('data_directory') || '/' || pg_relation_filepath('t')");
+        hosts.sql(0, "create table t as select generate_series(1, 5000)");
+        hosts.sql(0, "checkpoint");
+        let file = hosts.sql(0, "select current_setting('data_directory') || '/' || pg_relation_filepath('t')");
         hosts.succeeds(0, &format!("printf damaged | dd of={} bs=1 seek=12000 conv=notrunc", file.trim()));
         hosts.succeeds(
             0,
@@ -94,7 +94,7 @@ fn a_repository_that_fills_up_or_is_emptied_is_reported() {
         let findings = doctor();
         assert!(findings.contains("repository-filling") && findings.contains(&format!("{shared} has ")), "{findings}");
 
-        sql(&hosts, 0, "drop table t");
+        hosts.sql(0, "drop table t");
         hosts.succeeds(0, &format!("rm -r {shared}/*"));
         wait("the loss is a finding", || doctor().find("not-restorable"));
         hosts.succeeds(0, "tamadactl backup");

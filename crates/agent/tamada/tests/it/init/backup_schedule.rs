@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::backups_setup::{directory, sql, start_alone, wait_for_backup};
+use super::backups_setup::{directory, start_alone, wait_for_backup};
 use super::hosts::Hosts;
 use super::on_hosts;
 use crate::cluster::{poll_for, wait};
@@ -204,9 +204,9 @@ fn only_a_scheduled_backup_expires_older_ones() {
             0,
             "tamadactl edit-config --force -s backup.retention.full=1 -s 'backup.schedule.full=0 0 29 2 *'",
         );
-        sql(&hosts, 0, "create table t as select generate_series(1, 1000)");
-        sql(&hosts, 0, "select pg_create_restore_point('p')");
-        sql(&hosts, 0, "delete from t");
+        hosts.sql(0, "create table t as select generate_series(1, 1000)");
+        hosts.sql(0, "select pg_create_restore_point('p')");
+        hosts.sql(0, "delete from t");
         let by_hand = "pgbackrest --config=$PWD/postgresql/main/pgbackrest-main-db1/pgbackrest.conf --stanza=main";
         hosts.succeeds(0, &format!("tamadactl backup && {by_hand} --type=full backup && tamadactl backup"));
         assert_eq!(fulls(), 4);

@@ -16,10 +16,6 @@ use crate::testbed::machine::Machine;
 const FROM_BACKUP: &str = "replica has been created using backup ";
 const FROM_PRIMARY: &str = "replica has been created using basebackup";
 
-pub fn sql(hosts: &Hosts, host: usize, query: &str) -> String {
-    hosts.succeeds(host, &format!("psql -AtXqc \"{query}\"")).trim().to_owned()
-}
-
 pub fn directory(hosts: &Hosts, name: &str) -> String {
     let path = hosts.cluster.base.join(name).display().to_string();
     hosts.succeeds(0, &format!("mkdir {path}"));
@@ -31,9 +27,9 @@ pub fn leader(hosts: &Hosts) -> usize {
 }
 
 pub fn archive_wal(hosts: &Hosts, host: usize) -> String {
-    let segment = sql(hosts, host, "select pg_walfile_name(pg_switch_wal())");
+    let segment = hosts.sql(host, "select pg_walfile_name(pg_switch_wal())");
     let query = format!("select last_archived_wal >= '{segment}' from pg_stat_archiver");
-    wait("the segment is archived", || (sql(hosts, host, &query) == "t").then_some(()));
+    wait("the segment is archived", || (hosts.sql(host, &query) == "t").then_some(()));
     segment
 }
 
@@ -60,10 +56,10 @@ fn one_command_sets_up_backups_and_an_added_host_is_cloned_from_them() {
 
         // Placeholders give way, and a restart that is pending already does not stand in for the set-up's own.
         hosts.succeeds(0, "tamadactl edit-config --force -p 'archive_command=cd .' -p max_files_per_process=900");
-        sql(&hosts, 1, "alter system set archive_command = '/bin/true'");
+        hosts.sql(1, "alter system set archive_command = '/bin/true'");
         let setup = format!("tamadactl backups setup --repo {shared}");
         eprintln!("{}", hosts.succeeds(2, &format!("{setup} --force")));
-        (0..2).for_each(|host| assert!(sql(&hosts, host, "show archive_command").contains("archive-push")));
+        (0..2).for_each(|host| assert!(hosts.sql(host, "show archive_command").contains("archive-push")));
         let again = hosts.succeeds(0, &setup);
         let by_hand = again.lines().find_map(|line| line.strip_prefix("By hand on db1: sudo -u postgres ")).unwrap();
         assert_eq!(hosts.succeeds(0, by_hand).matches("full backup:").count(), 1);
@@ -71,14 +67,14 @@ fn one_command_sets_up_backups_and_an_added_host_is_cloned_from_them() {
         wait("the file is written again", || hosts.run(0, by_hand).ok());
 
         let primary = leader(&hosts);
-        sql(&hosts, primary, "create table t as select 1 as n");
-        sql(&hosts, primary, "alter system set temp_buffers = '9MB'");
+        hosts.sql(primary, "create table t as select 1 as n");
+        hosts.sql(primary, "alter system set temp_buffers = '9MB'");
         hosts.succeeds(0, "tamada init add main db3=10.0.0.4");
         hosts.set_up(3, "db3");
         hosts.wait_for_replicas(3, 2);
         assert!(hosts.cluster.log(3).contains(FROM_BACKUP));
         wait("the later table", || hosts.run(3, "psql -Xc 'table t'").ok());
-        assert_eq!(sql(&hosts, 3, "show temp_buffers"), "9MB");
+        assert_eq!(hosts.sql(3, "show temp_buffers"), "9MB");
         changes_the_repository_during_a_backup(&hosts, primary);
     });
 }
@@ -86,11 +82,11 @@ fn one_command_sets_up_backups_and_an_added_host_is_cloned_from_them() {
 /// The backup waits for its checkpoint, and starts its workers only once the configuration has the new repository.
 fn changes_the_repository_during_a_backup(hosts: &Hosts, primary: usize) {
     let next = directory(hosts, "next");
-    let checkpointer = sql(hosts, primary, "select pid from pg_stat_activity where backend_type = 'checkpointer'");
+    let checkpointer = hosts.sql(primary, "select pid from pg_stat_activity where backend_type = 'checkpointer'");
     hosts.succeeds(primary, &format!("kill -STOP {checkpointer}"));
     let _backup = hosts.spawn(primary, "exec tamadactl backup --type full", "backup");
     let waits = "select count(*) from pg_stat_activity where wait_event = 'CheckpointStart' and query ~ 'backup'";
-    wait("the backup has begun", || (sql(hosts, primary, waits) == "1").then_some(()));
+    wait("the backup has begun", || (hosts.sql(primary, waits) == "1").then_some(()));
     let written =
         format!("until grep -q {next} postgresql/main/pgbackrest-main-db?/pgbackrest.conf; do sleep 0.02; done");
     let setup = format!("tamadactl backups setup --force --repo {next}");
@@ -107,8 +103,8 @@ fn a_killed_setup_is_repeated_and_a_clone_survives_a_bad_repository() {
         for (change, place) in
             [("set archive_command = 'cp %p /absent'", "postgresql.auto.conf"), ("reset archive_command", "Aborted")]
         {
-            sql(&hosts, 1, &format!("alter system {change}"));
-            sql(&hosts, 1, "select pg_reload_conf()");
+            hosts.sql(1, &format!("alter system {change}"));
+            hosts.sql(1, "select pg_reload_conf()");
             wait(place, || hosts.run(0, &setup.replace("--force", "")).err().filter(|text| text.contains(place)));
         }
         // The agent's runs need no rule for the socket, and follow a new password.
@@ -128,7 +124,7 @@ fn a_killed_setup_is_repeated_and_a_clone_survives_a_bad_repository() {
         let primary = leader(&hosts);
         let replica = 1 - primary;
         assert!(reinit(&hosts, replica).contains(FROM_BACKUP));
-        sql(&hosts, primary, "create table t as select 1 as n");
+        hosts.sql(primary, "create table t as select 1 as n");
         let segment = archive_wal(&hosts, primary);
         assert!(reinit(&hosts, replica).contains(FROM_BACKUP));
 
@@ -167,8 +163,8 @@ fn a_clone_from_the_repository_has_the_tablespaces_from_before_and_after_the_bac
         }
         let create = |hosts: &Hosts, name: &str| {
             (0..2).for_each(|host| drop(hosts.succeeds(host, &format!("mkdir {spaces}/{name}"))));
-            sql(hosts, leader(hosts), &format!("create tablespace {name} location '{spaces}/{name}'"));
-            sql(hosts, leader(hosts), &format!("create table {name} tablespace {name} as select 1 as n"));
+            hosts.sql(leader(hosts), &format!("create tablespace {name} location '{spaces}/{name}'"));
+            hosts.sql(leader(hosts), &format!("create table {name} tablespace {name} as select 1 as n"));
         };
         create(&hosts, "early");
         hosts.succeeds(0, &format!("tamadactl backups setup --force --repo {shared}"));
@@ -179,7 +175,7 @@ fn a_clone_from_the_repository_has_the_tablespaces_from_before_and_after_the_bac
             assert!(reinit(&hosts, 1 - primary).contains(FROM_BACKUP));
             wait("both tables", || hosts.run(1 - primary, "psql -Xc 'select from early, late'").ok());
             archive_wal(&hosts, primary);
-            sql(&hosts, primary, "update late set n = n + 1");
+            hosts.sql(primary, "update late set n = n + 1");
             archive_wal(&hosts, primary);
         }
         create(&hosts, "unarchived");
@@ -272,23 +268,23 @@ fn the_first_try_succeeds_whatever_came_before() {
             assert_eq!(found.lines().filter(|name| name.ends_with('F')).count(), backups, "{found}");
         };
         set_up(&first, 1);
-        let started = sql(&hosts, 0, "select pg_postmaster_start_time()");
+        let started = hosts.sql(0, "select pg_postmaster_start_time()");
         set_up(&second, 1);
         hosts.succeeds(0, &format!("rm -r {second}/*"));
         (0..3).for_each(|_| set_up(&second, 1));
 
         hosts.succeeds(0, "tamadactl edit-config --force -p archive_command=true");
-        wait("the placeholder", || (sql(&hosts, 0, "show archive_command").len() == 4).then_some(()));
-        sql(&hosts, 0, "create table unarchived ()");
+        wait("the placeholder", || (hosts.sql(0, "show archive_command").len() == 4).then_some(()));
+        hosts.sql(0, "create table unarchived ()");
         archive_wal(&hosts, 0);
         set_up(&second, 2);
 
         hosts.succeeds(0, "tamadactl edit-config --force -s backup=null -p archive_mode=on --accept unsafe-settings");
-        wait("no command", || sql(&hosts, 0, "show archive_command").is_empty().then_some(()));
-        sql(&hosts, 0, "alter system set archive_command = 'cd .'");
-        sql(&hosts, 0, "select pg_reload_conf()");
+        wait("no command", || hosts.sql(0, "show archive_command").is_empty().then_some(()));
+        hosts.sql(0, "alter system set archive_command = 'cd .'");
+        hosts.sql(0, "select pg_reload_conf()");
         set_up(&first, 2);
-        assert_eq!(sql(&hosts, 0, "select pg_postmaster_start_time()"), started);
+        assert_eq!(hosts.sql(0, "select pg_postmaster_start_time()"), started);
     });
 }
 
@@ -320,7 +316,7 @@ fn a_lost_cluster_is_restored_and_a_new_one_leaves_its_backups_alone() {
         let option = format!("--backup-repo {}", directory(&hosts, "shared"));
         start_alone(&mut hosts, 0, "", &option);
         wait_for_backup(&hosts, 0);
-        sql(&hosts, 0, "create table t as select 1 as n");
+        hosts.sql(0, "create table t as select 1 as n");
         archive_wal(&hosts, 0);
         hosts.cluster.kill_host(0);
 
@@ -330,7 +326,7 @@ fn a_lost_cluster_is_restored_and_a_new_one_leaves_its_backups_alone() {
         hosts.cluster.kill_host(1);
 
         start_alone(&mut hosts, 2, "", &format!("{option} --restore"));
-        assert_eq!(sql(&hosts, 2, "table t"), "1");
+        assert_eq!(hosts.sql(2, "table t"), "1");
         hosts.succeeds(2, "tamadactl backup --type full");
     });
 }
@@ -455,13 +451,13 @@ fn s3_works_with_temporary_keys_and_with_an_instance_role() {
         refused(&hosts, &set_up_with(&mixed), "expired or are wrong");
         hosts.succeeds(0, &set_up_with(&first));
         refused(&hosts, &with(&mixed), "S3 refuses the temporary keys");
-        let started = sql(&hosts, 0, "select pg_postmaster_start_time()");
+        let started = hosts.sql(0, "select pg_postmaster_start_time()");
 
         hosts.succeeds(0, &with(&second));
         wait("the renewed token", || file().contains(&second[2]).then_some(()));
         hosts.succeeds(0, &format!("tamadactl pause --wait && {} && tamadactl resume --wait", with(&third)));
         wait("the token from the pause", || file().contains(&third[2]).then_some(()));
-        sql(&hosts, 0, "create table t ()");
+        hosts.sql(0, "create table t ()");
         archive_wal(&hosts, 0);
         assert_eq!(hosts.succeeds(0, "tamadactl backups -f tsv").matches("\tfull\t").count(), 1);
 
@@ -469,7 +465,7 @@ fn s3_works_with_temporary_keys_and_with_an_instance_role() {
         hosts.succeeds(0, "tamadactl backups setup --s3-key ''");
         wait("the role", || file().contains("key-type=auto").then_some(()));
         hosts.succeeds(0, "tamadactl backup && tamadactl backups verify");
-        assert_eq!(sql(&hosts, 0, "select pg_postmaster_start_time()"), started);
+        assert_eq!(hosts.sql(0, "select pg_postmaster_start_time()"), started);
         let shown = hosts.succeeds(0, "tamadactl show-config --effective") + &hosts.cluster.log(0);
         assert!([first, second, third].iter().flat_map(|keys| &keys[1..]).all(|secret| !shown.contains(secret)));
     });

@@ -17,10 +17,6 @@ fn roles(hosts: &Hosts) -> (usize, usize) {
     (leader, 1 - leader)
 }
 
-fn sql(hosts: &Hosts, host: usize, sql: &str) -> String {
-    hosts.succeeds(host, &format!("psql -XAtq -d postgres -c \"{sql}\"")).trim().to_owned()
-}
-
 fn copies(hosts: &Hosts, host: usize) -> PathBuf {
     hosts.cluster.data_dir(host).with_added_extension("copies")
 }
@@ -31,9 +27,9 @@ fn drop_a_table(hosts: &Hosts) -> String {
     hosts.succeeds(0, &format!("mkdir {repository} && tamadactl backups setup --repo {repository} --force"));
     let (leader, replica) = roles(hosts);
     // pgBackRest records the end of a backup in whole seconds.
-    sql(hosts, leader, "create table lost (n serial primary key); insert into lost select 42 from pg_sleep(1)");
-    let time = sql(hosts, leader, "select now()");
-    sql(hosts, leader, "drop table lost; create table later as select 7 as m");
+    hosts.sql(leader, "create table lost (n serial primary key); insert into lost select 42 from pg_sleep(1)");
+    let time = hosts.sql(leader, "select now()");
+    hosts.sql(leader, "drop table lost; create table later as select 7 as m");
     format!("tamadactl pitr --beside --port 6000 --member db{} --target-time '{time}'", replica + 1)
 }
 
@@ -54,7 +50,7 @@ fn a_dropped_table_comes_back_and_later_commits_stay() {
         println!("{output}");
         refused(&hosts, "tamadactl pitr --beside --target-name other --skip-archiving", "already has a copy");
         hosts.succeeds(replica, &printed(&output, "pg_dump"));
-        assert_eq!(sql(&hosts, leader, "select n, m from lost, later"), "42|7");
+        assert_eq!(hosts.sql(leader, "select n, m from lost, later"), "42|7");
 
         let (query, postmaster) = (printed(&output, "psql") + " -XAtc 'table lost'", hosts.cluster.postmaster(replica));
         hosts.cluster.kill_agent(replica);
@@ -107,7 +103,7 @@ fn a_copy_goes_when_it_is_incomplete_expired_or_in_the_way() {
         hosts.switch_over(0);
         roles(&hosts);
         hosts.succeeds(host, &printed(&output, "pg_dump"));
-        assert_eq!(sql(&hosts, host, "table lost"), "42");
+        assert_eq!(hosts.sql(host, "table lost"), "42");
         hosts.succeeds(0, "tamadactl pitr --discard && tamadactl backups verify");
 
         hosts.succeeds(0, &format!("{restore} --keep 5s"));

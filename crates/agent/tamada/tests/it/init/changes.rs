@@ -30,10 +30,6 @@ pub fn change_address(hosts: &mut Hosts, host: usize, address: &str) {
     hosts.cluster.testbed.machine(host).ip(format!("address add {address}/24 dev net"));
 }
 
-fn sql(hosts: &Hosts, host: usize, query: &str) -> String {
-    hosts.succeeds(host, &format!("psql -AtXqc '{query}'"))
-}
-
 #[test]
 fn a_host_is_added_takes_the_vote_of_the_witness_and_a_replica_moves() {
     Hosts::with_a_past(|mut hosts| {
@@ -67,7 +63,7 @@ fn a_host_is_added_takes_the_vote_of_the_witness_and_a_replica_moves() {
 fn the_primary_the_witness_and_then_all_hosts_move() {
     Hosts::with_a_past(|mut hosts| {
         let leader = usize::from(hosts.wait_for_replicas(0, 1) == "db2");
-        sql(&hosts, leader, "create table kept as select 4711");
+        hosts.sql(leader, "create table kept as select 4711");
         for host in [leader, 2] {
             let address = format!("10.0.0.2{host}");
             change_address(&mut hosts, host, &address);
@@ -82,7 +78,7 @@ fn the_primary_the_witness_and_then_all_hosts_move() {
         (0..3).for_each(|host| hosts.set_up(host, NAMES[host]));
         wait_for_nodes(&hosts, 2, "db1@10.9.0.1 db2@10.9.0.2 witness@10.9.0.3");
         hosts.wait_until_healthy(0);
-        assert!(sql(&hosts, 0, "table kept").contains("4711"));
+        assert!(hosts.sql(0, "table kept").contains("4711"));
 
         // A removed witness comes back under its name, on another machine.
         hosts.succeeds(0, "tamadactl store remove --force 10.9.0.3:2222");

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::backups_setup::{archive_wal, directory, leader, sql};
+use super::backups_setup::{archive_wal, directory, leader};
 use super::hosts::Hosts;
 use crate::cluster::wait;
 
@@ -25,8 +25,8 @@ fn a_slot_goes_only_by_pruning(hosts: &Hosts, primary: usize) {
         [("slots: {warehouse: {type: physical}}", "", "1"), ("slots: {}", "", "1"), ("slots: {}", "--prune", "0")]
     {
         apply(hosts, file, options, 0);
-        assert!(count == "0" || sql(hosts, primary, query) == count);
-        wait("the slots are as declared", || (sql(hosts, primary, query) == count).then_some(()));
+        assert!(count == "0" || hosts.sql(primary, query) == count);
+        wait("the slots are as declared", || (hosts.sql(primary, query) == count).then_some(()));
     }
 }
 
@@ -80,16 +80,16 @@ fn a_file_is_checked_applied_everywhere_and_changes_nothing_the_second_time() {
             apply(&hosts, &file, "--prune", 0)["pending_restart"],
             json!(["archive_mode", "shared_preload_libraries"])
         );
-        (0..2).for_each(|host| assert_eq!(sql(&hosts, host, "show work_mem"), "4MB"));
+        (0..2).for_each(|host| assert_eq!(hosts.sql(host, "show work_mem"), "4MB"));
         apply(&hosts, &file, "--check", 0);
         apply(&hosts, &file, "--check --restart", 3);
         for changed in [true, false] {
             let result = apply(&hosts, &file, "--restart", 0);
             assert!(result["changed"] == changed && result["pending_restart"] == json!([]), "{result}");
         }
-        (0..2).for_each(|host| assert_eq!(sql(&hosts, host, "show pg_stat_statements.max"), "200"));
+        (0..2).for_each(|host| assert_eq!(hosts.sql(host, "show pg_stat_statements.max"), "200"));
         let primary = leader(&hosts);
-        sql(&hosts, primary, "create table t ()");
+        hosts.sql(primary, "create table t ()");
         archive_wal(&hosts, primary);
         a_slot_goes_only_by_pruning(&hosts, primary);
 
@@ -97,18 +97,18 @@ fn a_file_is_checked_applied_everywhere_and_changes_nothing_the_second_time() {
         assert!(export.contains("synchronous_mode: quorum") && export.contains("{members}"), "{export}");
         let with = |parameter: &str| export.replace("  parameters:\n", &format!("  parameters:\n    {parameter}\n"));
         for host in [primary, 1 - primary] {
-            sql(&hosts, host, "alter system set synchronous_standby_names = ''");
+            hosts.sql(host, "alter system set synchronous_standby_names = ''");
             fails(&hosts, &export, "--check", false, "synchronous_standby_names is overridden");
-            sql(&hosts, host, "alter system reset synchronous_standby_names");
+            hosts.sql(host, "alter system reset synchronous_standby_names");
         }
-        sql(&hosts, primary, "alter system set temp_buffers = '9MB'");
+        hosts.sql(primary, "alter system set temp_buffers = '9MB'");
         fails(&hosts, &with("temp_buffers: 10MB"), "", true, "overridden");
         fails(&hosts, &with("temp_buffers: 10MB"), "--check", false, "overridden");
         hosts.succeeds(0, "tamadactl pause --wait");
         fails(&hosts, &with("shared_buffers: 64MB"), "--restart", false, "paused");
         hosts.cluster.kill_host(1 - primary);
         assert_eq!(apply(&hosts, &with("work_mem: 5MB"), "", 0)["changed"], true);
-        assert_eq!(sql(&hosts, primary, "show work_mem"), "5MB");
+        assert_eq!(hosts.sql(primary, "show work_mem"), "5MB");
         assert!(hosts.succeeds(2, "tamadactl show-config").contains("pause: true"));
     });
 }

@@ -1,6 +1,6 @@
 //! The encrypted repository, and where its passphrase is.
 
-use super::backups_setup::{archive_wal, directory, sql, start_alone, wait_for_backup};
+use super::backups_setup::{archive_wal, directory, start_alone, wait_for_backup};
 use super::hosts::Hosts;
 use super::restore::{destroy, install, shows};
 use super::{on_hosts, refused};
@@ -23,7 +23,7 @@ fn doctor_reports(hosts: &Hosts, code: &str, is_reported: bool) {
 
 fn start_with_a_row(hosts: &mut Hosts, options: &str) {
     start_alone(hosts, 0, "", options);
-    sql(hosts, 0, "create table t as select 'MARKER' as word");
+    hosts.sql(0, "create table t as select 'MARKER' as word");
 }
 
 #[test]
@@ -85,11 +85,11 @@ fn a_plain_repository_stays_plain_and_an_empty_one_can_be_encrypted() {
             0,
             &format!("tamada init recover found --config-dir $PWD/etc && cmp {FILE} found/ca/backup-passphrase"),
         );
-        sql(&hosts, 0, "insert into t values ('sealed')");
+        hosts.sql(0, "insert into t values ('sealed')");
         archive_wal(&hosts, 0);
 
         assert!(hosts.succeeds(0, &setup(&plain)).contains("is not encrypted"));
-        sql(&hosts, 0, "insert into t values ('plain')");
+        hosts.sql(0, "insert into t values ('plain')");
         archive_wal(&hosts, 0);
         hosts.cluster.kill_host(0);
 
@@ -102,7 +102,7 @@ fn a_plain_repository_stays_plain_and_an_empty_one_can_be_encrypted() {
             );
             install(&mut hosts, 1, "main/db9");
             hosts.wait_for_replicas(1, 0);
-            assert_eq!(sql(&hosts, 1, "select count(*) from t"), rows);
+            assert_eq!(hosts.sql(1, "select count(*) from t"), rows);
             shows(&hosts, 1, "tamadactl backups", "| full |");
             assert_eq!(hosts.succeeds(1, "tamadactl show-config").contains("encrypted: false"), is_plain);
             destroy(&mut hosts, 1);

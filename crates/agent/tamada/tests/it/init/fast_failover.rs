@@ -1,7 +1,10 @@
 //! `fast_failover` on a cluster from `tamada init`. The variations are in `../fast_failover.rs`.
 
+use std::time::Duration;
+
 use super::hosts::Hosts;
 use crate::cluster::wait;
+use crate::sql::Session;
 
 /// The `ttl` is longer than the test waits, so only a takeover can replace the primary.
 #[test]
@@ -10,7 +13,8 @@ fn a_cut_off_primary_is_replaced_before_its_lease_ends() {
         let doctor_says = |text| {
             wait(text, || hosts.run(2, "tamadactl doctor").unwrap_or_else(|findings| findings).find(text));
         };
-        let sql = |host, sql: &str| hosts.run(host, &format!("timeout 60 psql -XAtqc '{sql}'"));
+        let session = Session { timeout: Some(Duration::from_secs(60)), ..Session::DEFAULT };
+        let sql = |host, sql: &str| hosts.try_sql_in(host, session, &[sql]);
         hosts.succeeds(2, "tamadactl edit-config --force -s fast_failover=true -s ttl=600");
         doctor_says("fast failover is in force");
         wait("why says so too", || hosts.run(2, "tamadactl why").ok()?.find("; fast failover is in force"));
@@ -26,7 +30,7 @@ fn a_cut_off_primary_is_replaced_before_its_lease_ends() {
 
         hosts.cluster.testbed.heal_network();
         let rows = "select array_agg(n order by n) from t";
-        wait("the former primary follows", || sql(old, rows).ok().filter(|rows| rows.trim() == "{1,3}"));
+        wait("the former primary follows", || sql(old, rows).ok().filter(|rows| rows == "{1,3}"));
         let event = wait("the event", || {
             let events = hosts.run(new, "tamadactl events").ok()?;
             events.lines().find(|line| line.contains("went silent")).map(str::to_owned)

@@ -11,6 +11,7 @@ use rustix::process::Signal;
 use crate::cluster::{DEFAULT_TIMING, TestCluster, pg_bin, signal, wait};
 use crate::dcs::DcsKind;
 use crate::doctor::doctor_command;
+use crate::sql::{self, Session};
 use crate::testbed::Testbed;
 use crate::testbed::pgbouncer::Client;
 
@@ -138,6 +139,35 @@ impl Hosts {
 
     pub fn succeeds(&self, host: usize, command: &str) -> String {
         self.run(host, command).unwrap_or_else(|output| panic!("{command} failed: {output}"))
+    }
+
+    /// Runs the statements as `sudo -u postgres psql -Atc` would on the host, and returns their rows.
+    #[track_caller]
+    pub fn sql(&self, host: usize, statements: &str) -> String {
+        self.sql_in(host, Session::DEFAULT, &[statements])
+    }
+
+    pub fn try_sql(&self, host: usize, statements: &str) -> Result<String, String> {
+        self.try_sql_in(host, Session::DEFAULT, &[statements])
+    }
+
+    /// Repeats the statements until they succeed, for a server that is still starting or being promoted.
+    #[track_caller]
+    pub fn wait_for_sql(&self, host: usize, statements: &str) -> String {
+        wait(statements, || self.try_sql(host, statements).ok())
+    }
+
+    /// Runs each request in a transaction of its own.
+    #[track_caller]
+    pub fn sql_in(&self, host: usize, session: Session<'_>, requests: &[&str]) -> String {
+        match self.try_sql_in(host, session, requests) {
+            Ok(rows) => rows,
+            Err(error) => panic!("{} failed: {error}", requests.join("; ")),
+        }
+    }
+
+    pub fn try_sql_in(&self, host: usize, session: Session<'_>, requests: &[&str]) -> Result<String, String> {
+        sql::run_locally(self.cluster.testbed.machine(host), self.cluster.other_user(), session, requests)
     }
 
     /// Moves the data directories in the generated file, lengthens its lease, and returns the command that installs it.

@@ -1,6 +1,6 @@
 //! The way out of a repository that has the histories of production and of a drill with release 0.3.0.
 
-use super::backups_setup::{archive_wal, sql};
+use super::backups_setup::archive_wal;
 use super::hosts::Hosts;
 use super::on_hosts;
 use super::restore::{destroy, install, shows, start_with_a_backup};
@@ -33,7 +33,7 @@ fn restore(hosts: &mut Hosts, options: &str) {
 
 fn restored_rows(hosts: &mut Hosts) -> String {
     hosts.wait_for_replicas(1, 0);
-    let rows = sql(hosts, 1, "select array_agg(n order by n) from t");
+    let rows = hosts.sql(1, "select array_agg(n order by n) from t");
     destroy(hosts, 1);
     rows
 }
@@ -43,10 +43,10 @@ fn restored_rows(hosts: &mut Hosts) -> String {
 fn a_mixed_repository_restores_production_and_is_left_with_one_command() {
     on_hosts(2, |mut hosts| {
         let repo = start_with_a_backup(&mut hosts);
-        sql(&hosts, 0, "create table t as select 1 as n");
+        hosts.sql(0, "create table t as select 1 as n");
         archive_wal(&hosts, 0);
         drill(&hosts, &repo);
-        sql(&hosts, 0, "insert into t values (2)");
+        hosts.sql(0, "insert into t values (2)");
         archive_wal(&hosts, 0);
 
         // Release 0.3.0 has stored no record, so the restore asks.
@@ -63,7 +63,7 @@ fn a_mixed_repository_restores_production_and_is_left_with_one_command() {
         hosts.succeeds(0, "tamadactl backups stanza main --new main-2 --force");
         shows(&hosts, 0, "tamadactl doctor", "ok        backups:");
         shows(&hosts, 0, "tamadactl events", "foreign-history-gone");
-        sql(&hosts, 0, "insert into t values (3)");
+        hosts.sql(0, "insert into t values (3)");
         archive_wal(&hosts, 0);
         hosts.cluster.kill_host(0);
 

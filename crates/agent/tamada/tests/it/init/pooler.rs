@@ -6,6 +6,7 @@ use std::net::TcpListener;
 use super::hosts::Hosts;
 use super::{on_hosts, refused};
 use crate::cluster::{pg_bin, wait};
+use crate::sql::Session;
 use crate::testbed::pgbouncer::Client;
 
 pub const WITNESS: usize = 2;
@@ -14,8 +15,6 @@ const UNIT: &str = include_str!("../../../../../../packaging/systemd/tamada-pgbo
 pub const ADD: &str = "tamadactl pooler add main app1=10.0.0.4:6432";
 const TLS: &str = "sslmode=verify-full sslrootcert=/etc/tamada/ca.crt";
 const FUNCTION: &str = "information_schema.tamada_pooler_lookup";
-/// The builds of PostgreSQL differ in the directory of their socket.
-const PSQL: &str = "psql -AtXq -h /var/run/postgresql,/tmp";
 /// What psql has been told at its login.
 const TOLD_VERSION: &str = "\\echo :SERVER_VERSION_NAME";
 /// The shell's settings for the system's PgBouncer.
@@ -64,8 +63,9 @@ pub fn leader(hosts: &Hosts) -> usize {
     usize::from(hosts.wait_for_replicas(WITNESS, 1) == "db2")
 }
 
+/// Runs on the leader.
 pub fn sql(hosts: &Hosts, database: &str, sql: &str) -> String {
-    hosts.succeeds(leader(hosts), &format!("{PSQL} {database} -c \"{sql}\"")).trim().to_owned()
+    hosts.sql_in(leader(hosts), Session { database, ..Session::DEFAULT }, &[sql])
 }
 
 pub fn login(user: &str, database: &str, query: &str) -> String {
@@ -103,11 +103,11 @@ impl Load {
     /// Panics if a transaction or a login has failed so far: pgbench reports a client's first error, and ends it.
     fn goes_on(&self, hosts: &Hosts) {
         let (leader, log) = (leader(hosts), hosts.cluster.base.join("pgbench.log"));
-        hosts.succeeds(leader, &format!("{PSQL} -c 'delete from writes'"));
+        hosts.sql(leader, "delete from writes");
         wait("both kinds of client write", || {
-            let kinds = hosts.run(leader, &format!("{PSQL} -c 'select count(distinct kind) from writes'"));
+            let kinds = hosts.try_sql(leader, "select count(distinct kind) from writes");
             assert_eq!(fs::read_to_string(&log).unwrap(), "");
-            (kinds.ok()? == "2\n").then_some(())
+            (kinds.ok()? == "2").then_some(())
         });
     }
 }
@@ -227,7 +227,8 @@ fn later_databases_are_served_and_their_dumps_stay_clean(hosts: &Hosts) {
     wait("the lookup works in the database", || {
         let query =
             format!("select has_database_privilege('tamada_pooler', 'closed', 'connect'), '{FUNCTION}'::regproc");
-        hosts.run(leader(hosts), &format!("{PSQL} closed -c \"{query}\" | grep ^t")).ok()
+        let closed = Session { database: "closed", ..Session::DEFAULT };
+        hosts.try_sql_in(leader(hosts), closed, &[&query]).ok().filter(|row| row.starts_with('t'))
     });
     hosts.succeeds(APP, &login("app", "closed", "select"));
     let dump = hosts.succeeds(leader(hosts), "pg_dump closed");

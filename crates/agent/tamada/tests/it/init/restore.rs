@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::backups_setup::{archive_wal, directory, leader, sql};
+use super::backups_setup::{archive_wal, directory, leader};
 use super::hosts::Hosts;
 use super::on_hosts;
 use super::subnets::admits;
@@ -67,7 +67,7 @@ fn password(hosts: &Hosts, host: usize) -> String {
 
 /// The copy on host 1 is no longer isolated, and gets production's settings.
 fn stays_out_of_productions_stanza(hosts: &Hosts, repo: &str) {
-    sql(hosts, 1, "alter subscription s disable");
+    hosts.sql(1, "alter subscription s disable");
     hosts.succeeds(1, "tamadactl edit-config --force -s isolated=null -p archive_mode=on -p archive_command=null");
     let settings = format!("{{backup: {{repository: {repo}, pgbackrest: {{stanza: main}}}}}}");
     let refusal = hosts.run(1, &format!("echo '{settings}' >main.yml; tamadactl apply main.yml")).unwrap_err();
@@ -79,7 +79,7 @@ fn stays_out_of_productions_stanza(hosts: &Hosts, repo: &str) {
     hosts.succeeds(1, "tamadactl restart staging --force");
     let doctor = shows(hosts, 1, "tamadactl doctor", "stanza-conflict");
     assert!(!doctor.contains("archiving-would-fail"), "{doctor}");
-    let segment = sql(hosts, 1, "select pg_walfile_name(pg_switch_wal())");
+    let segment = hosts.sql(1, "select pg_walfile_name(pg_switch_wal())");
     // That is its code for a stop file. A recent version writes the message to stdout, which is not kept here.
     wait("pgBackRest refuses the WAL", || hosts.cluster.log(1).find("archive command failed with exit code 62"));
     let timeline = &segment[..8];
@@ -93,11 +93,11 @@ fn a_drill_leaves_the_backups_alone_even_with_the_wrong_command() {
         hosts.succeeds(0, "tamadactl edit-config --force -p work_mem=7MB -s slots.consumer.type=physical");
         hosts.succeeds(0, "tamadactl hba add 'host all barred all reject'");
         // pgBackRest records the end of a backup in whole seconds.
-        sql(&hosts, 0, "create table t as select 1 as n from pg_sleep(1)");
-        sql(&hosts, 0, "create subscription s connection 'host=10.0.0.1' publication p with (connect = false)");
-        sql(&hosts, 0, "alter subscription s enable");
-        let target = sql(&hosts, 0, "select now()");
-        sql(&hosts, 0, "insert into t values (2)");
+        hosts.sql(0, "create table t as select 1 as n from pg_sleep(1)");
+        hosts.sql(0, "create subscription s connection 'host=10.0.0.1' publication p with (connect = false)");
+        hosts.sql(0, "alter subscription s enable");
+        let target = hosts.sql(0, "select now()");
+        hosts.sql(0, "insert into t values (2)");
         archive_wal(&hosts, 0);
         for setting in ["7MB", "barred"] {
             shows(&hosts, 0, &records(&repo), setting);
@@ -121,7 +121,7 @@ fn a_drill_leaves_the_backups_alone_even_with_the_wrong_command() {
         hosts.wait_for_replicas(1, 0);
         let state = "select (select array_agg(n) from t), current_setting('work_mem'), current_setting('archive_mode'), \
                      (select count(*) from pg_replication_slots)";
-        assert_eq!(sql(&hosts, 1, state), "{1}|7MB|off|0");
+        assert_eq!(hosts.sql(1, state), "{1}|7MB|off|0");
         assert!(logs_in(&hosts, 1, &password(&hosts, 1)) && !logs_in(&hosts, 1, &password(&hosts, 0)));
         assert!(admits(&hosts, 0, "10.0.0.2", "app") && !admits(&hosts, 0, "10.0.0.2", "barred"));
         let doctor = shows(&hosts, 1, "tamadactl doctor", "isolated");
@@ -150,10 +150,10 @@ fn a_drill_leaves_the_backups_alone_even_with_the_wrong_command() {
         shows(&hosts, 1, "tamadactl doctor", "stanza-pending");
         hosts.succeeds(1, &format!("touch {gate}.open; cd {repo}; rm -r */empty */sealed */denied"));
         hosts.wait_for_replicas(1, 0);
-        sql(&hosts, 1, "delete from t; select pg_switch_wal()");
+        hosts.sql(1, "delete from t; select pg_switch_wal()");
         shows(&hosts, 1, "tamadactl doctor", "tamadactl start-jobs main");
         shows(&hosts, 1, "tamadactl doctor", "the subscription s in the database postgres may have skipped rows");
-        assert_eq!(sql(&hosts, 1, "show max_logical_replication_workers"), "0");
+        assert_eq!(hosts.sql(1, "show max_logical_replication_workers"), "0");
         assert!(!hosts.cluster.log(1).contains("logical replication apply worker"));
         let doctor = shows(&hosts, 1, "tamadactl doctor", "stanza-conflict");
         assert!(["db1 at 10.0.0.1", "--copy", "--take-over"].iter().all(|text| doctor.contains(text)), "{doctor}");
@@ -161,9 +161,9 @@ fn a_drill_leaves_the_backups_alone_even_with_the_wrong_command() {
         assert!(hosts.run(0, "tamadactl backups stanza --copy --force").unwrap_err().contains("may be production"));
         hosts.succeeds(1, "tamadactl backups stanza --copy --force");
         let state = "select current_setting('archive_mode'), current_setting('max_worker_processes')";
-        assert_eq!(sql(&hosts, 1, state), "off|0");
+        assert_eq!(hosts.sql(1, state), "off|0");
         // WAL that this member has kept for the archive as a former primary is dropped.
-        let system = sql(&hosts, 1, "select system_identifier from pg_control_system()");
+        let system = hosts.sql(1, "select system_identifier from pg_control_system()");
         let (kept, file) = (format!("{}.unarchived/{system}/pg_wal", data(&hosts, 1)), "00000063.history");
         hosts.cluster.kill_agent(1);
         hosts.succeeds(
@@ -186,9 +186,9 @@ fn a_drill_leaves_the_backups_alone_even_with_the_wrong_command() {
 fn a_restore_waits_at_a_gap_until_the_operator_accepts_that_one() {
     on_hosts(2, |mut hosts| {
         let repo = start_with_a_backup(&mut hosts);
-        sql(&hosts, 0, "create table t (n int)");
+        hosts.sql(0, "create table t (n int)");
         let segments = [1, 2, 3].map(|n| {
-            sql(&hosts, 0, &format!("insert into t values ({n})"));
+            hosts.sql(0, &format!("insert into t values ({n})"));
             archive_wal(&hosts, 0)
         });
         hosts.cluster.kill_host(0);
@@ -201,7 +201,7 @@ fn a_restore_waits_at_a_gap_until_the_operator_accepts_that_one() {
         shows(&hosts, 1, "tamadactl why", &format!("sudo touch {missing}"));
         hosts.succeeds(1, &format!("touch {missing}"));
         hosts.wait_for_replicas(1, 0);
-        assert_eq!(sql(&hosts, 1, "select array_agg(n) from t"), "{1}");
+        assert_eq!(hosts.sql(1, "select array_agg(n) from t"), "{1}");
         shows(&hosts, 1, "tamadactl events", "missing or damaged WAL");
     });
 }
@@ -217,7 +217,7 @@ fn a_lost_cluster_comes_back_whole_and_its_original_gives_way() {
         hosts.succeeds(0, "tamadactl hba add 'hostssl app app 10.7.0.0/16 scram-sha-256'");
         let settings = "-p max_connections=120 -s slots.consumer.type=physical -s 'backup.schedule.full=0 3 * * sat'";
         hosts.succeeds(0, &format!("tamadactl edit-config --force {settings}"));
-        sql(&hosts, primary, "create role app login; create table t as select generate_series(1, 1000) n");
+        hosts.sql(primary, "create role app login; create table t as select generate_series(1, 1000) n");
         let dump = "pg_dumpall --no-role-passwords | grep -v '^.\\(un\\)\\?restrict'";
         let (dumped, configuration) = (hosts.succeeds(primary, dump), hosts.succeeds(0, "tamadactl show-config"));
         let rotated = password(&hosts, 0);
@@ -232,7 +232,7 @@ fn a_lost_cluster_comes_back_whole_and_its_original_gives_way() {
         hosts.wait_for_replicas(3, 0);
         assert_eq!(hosts.succeeds(3, dump), dumped);
         assert_eq!(hosts.succeeds(3, "tamadactl show-config"), configuration);
-        assert_eq!(sql(&hosts, 3, "select current_setting('max_connections'), current_setting('work_mem')"), "120|7MB");
+        assert_eq!(hosts.sql(3, "select current_setting('max_connections'), current_setting('work_mem')"), "120|7MB");
         hosts.succeeds(3, &format!("cmp /etc/tamada/ca.crt {}/etc/ca.crt", hosts.home(0).display()));
         assert_eq!(
             [&first_password, &rotated, &password(&hosts, 3)].map(|it| logs_in(&hosts, 3, it)),
@@ -240,7 +240,7 @@ fn a_lost_cluster_comes_back_whole_and_its_original_gives_way() {
         );
         shows(&hosts, 3, "tamadactl doctor", "stanza-pending");
         shows(&hosts, 3, "tamadactl events", "last commit");
-        sql(&hosts, 3, "insert into t values (0)");
+        hosts.sql(3, "insert into t values (0)");
         let has_backup = || hosts.cluster.log(3).contains("finished the full backup").then_some(());
         poll_for(Duration::from_secs(240), has_backup).expect("the cluster takes the stanza over");
         let log = hosts.cluster.log(3);
@@ -251,9 +251,9 @@ fn a_lost_cluster_comes_back_whole_and_its_original_gives_way() {
         let primary = leader(&hosts);
         shows(&hosts, primary, "tamadactl doctor", "has taken the stanza main over");
         // `list` shows the leader already while its promotion waits for the repository.
-        wait("it is promoted", || (sql(&hosts, primary, "select pg_is_in_recovery()") == "f").then_some(()));
-        sql(&hosts, primary, "create table only_in_the_original()");
-        let segment = sql(&hosts, primary, "select pg_walfile_name(pg_switch_wal())");
+        wait("it is promoted", || (hosts.sql(primary, "select pg_is_in_recovery()") == "f").then_some(()));
+        hosts.sql(primary, "create table only_in_the_original()");
+        let segment = hosts.sql(primary, "select pg_walfile_name(pg_switch_wal())");
         assert!(hosts.run(0, "tamadactl backups stanza --take-over --force").unwrap_err().contains("--new NAME"));
         hosts.succeeds(0, "tamadactl backups stanza --new main-2 --force");
         let stanzas = hosts.succeeds(0, &format!("cd {repo}/archive; ls */*/*/{segment}-* | cut -d/ -f1"));

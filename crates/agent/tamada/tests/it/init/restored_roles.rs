@@ -1,7 +1,7 @@
 //! `tamadactl pitr` to data whose roles are not the agents' own: before a rotation, a total loss, and an adoption.
 
-use super::adopt::{ADOPT, DEBIAN, set_up_first, start_old_server};
-use super::backups_setup::{archive_wal, directory, leader, sql};
+use super::adopt::{self, ADOPT, DEBIAN, set_up_first, start_old_server};
+use super::backups_setup::{archive_wal, directory, leader};
 use super::hosts::Hosts;
 use super::on_hosts;
 use crate::cluster::wait;
@@ -27,9 +27,9 @@ fn back_up_and_write(hosts: &Hosts, host: usize) -> (String, String) {
     hosts.succeeds(host, &format!("tamadactl backups setup --force --repo {repo}"));
     let primary = leader(hosts);
     // pgBackRest records the end of a backup in whole seconds.
-    sql(hosts, primary, "create table t as select 1 as n from pg_sleep(1)");
-    let time = sql(hosts, primary, "select now()");
-    sql(hosts, primary, "insert into t values (2)");
+    hosts.sql(primary, "create table t as select 1 as n from pg_sleep(1)");
+    let time = hosts.sql(primary, "select now()");
+    hosts.sql(primary, "insert into t values (2)");
     (repo, time)
 }
 
@@ -38,7 +38,7 @@ fn go_back(hosts: &Hosts, host: usize, time: &str, former: &[String; 3]) {
     let command = format!("printf 'y\\nn\\n' | tamadactl pitr --target-time '{time}'");
     let paused = hosts.run(host, &command).expect_err("the promotion is declined");
     assert!(paused.contains("has paused at"), "{paused}");
-    assert_eq!(sql(hosts, host, "select sum(n) from t"), "1");
+    assert_eq!(hosts.sql(host, "select sum(n) from t"), "1");
     assert_eq!(logins(hosts, host, former), [false; 3]);
     hosts.succeeds(host, "tamadactl pitr --resume --force");
     assert_eq!([former, &passwords(hosts, host)].map(|it| logins(hosts, host, it)), [[false; 3], [true; 3]]);
@@ -73,11 +73,11 @@ fn a_rebuilt_cluster_goes_back_to_before_its_loss() {
         hosts.succeeds(3, &hosts.install_command(3, "main/db9"));
         hosts.start(3);
         hosts.wait_for_replicas(3, 0);
-        assert_eq!(sql(&hosts, 3, "select sum(n) from t"), "3");
+        assert_eq!(hosts.sql(3, "select sum(n) from t"), "3");
         let restored = "; restored from a backup, last commit 2";
         wait(restored, || hosts.run(3, "tamadactl history").ok().filter(|history| history.contains(restored)));
         go_back(&hosts, 3, &time, &former);
-        sql(&hosts, 3, "insert into t values (4)");
+        hosts.sql(3, "insert into t values (4)");
     });
 }
 
@@ -85,9 +85,6 @@ fn a_rebuilt_cluster_goes_back_to_before_its_loss() {
 #[ignore = "make test-all"]
 fn an_adopted_cluster_goes_back_to_before_its_adoption() {
     on_hosts(3, |mut hosts| {
-        let sql = |hosts: &Hosts, host, sql: &str| {
-            hosts.succeeds(host, &format!("psql -XAtq -p 5433 postgres -c \"{sql}\"")).trim().to_owned()
-        };
         let (repo, data) = (directory(&hosts, "repo"), hosts.cluster.data_dir(0).display().to_string());
         let own = format!(
             "printf '%s\\n' [global] repo1-path={repo} lock-path=$PWD/lock log-level-file=off start-fast=y [main] \
@@ -98,8 +95,8 @@ fn an_adopted_cluster_goes_back_to_before_its_adoption() {
         let archiving = format!("port = 5433\narchive_mode = on\narchive_command = '{pgbackrest} archive-push %p'");
         start_old_server(&hosts, &DEBIAN.replace("port = 5433", &archiving));
         hosts.succeeds(0, &format!("{pgbackrest} stanza-create && {pgbackrest} backup"));
-        sql(&hosts, 0, "insert into t select 2 from pg_sleep(1)");
-        let time = sql(&hosts, 0, "select now()");
+        adopt::sql(&hosts, 0, "insert into t select 2 from pg_sleep(1)");
+        let time = adopt::sql(&hosts, 0, "select now()");
 
         hosts.succeeds(0, ADOPT);
         hosts.set_up(2, "witness");
@@ -109,10 +106,10 @@ fn an_adopted_cluster_goes_back_to_before_its_adoption() {
         for host in 0..2 {
             let base = hosts.cluster.data_dir(host).join("postgresql.base.conf");
             hosts.succeeds(host, &format!("sed -i /^archive_command/d {}", base.display()));
-            sql(&hosts, host, "select pg_reload_conf()");
+            adopt::sql(&hosts, host, "select pg_reload_conf()");
         }
         hosts.succeeds(0, &format!("tamadactl backups setup --force --repo {repo}"));
-        sql(&hosts, leader(&hosts), "drop table t");
+        adopt::sql(&hosts, leader(&hosts), "drop table t");
 
         let beside = hosts.succeeds(0, &format!("tamadactl pitr --beside --member db2 --target-time '{time}'"));
         let psql = beside.lines().find(|line| line.contains("psql")).expect(&beside);
@@ -122,7 +119,7 @@ fn an_adopted_cluster_goes_back_to_before_its_adoption() {
         hosts.succeeds(0, &format!("tamadactl pitr --force --target-time '{time}'"));
         hosts.wait_for_replicas(0, 1);
         for host in 0..2 {
-            assert_eq!(sql(&hosts, host, "select sum(n), current_setting('app.token') from t"), "3|it's secret");
+            assert_eq!(adopt::sql(&hosts, host, "select sum(n), current_setting('app.token') from t"), "3|it's secret");
         }
         hosts.switch_over(0);
         hosts.wait_for_replicas(0, 1);

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::backups_setup::{directory, leader, sql};
+use super::backups_setup::{directory, leader};
 use super::hosts::Hosts;
 use super::refused;
 
@@ -55,7 +55,7 @@ fn the_second_run_changes_nothing() {
         let former = leader(&hosts);
         let step_down = format!("tamadactl switchover --force --leader db{}", former + 1);
         hosts.succeeds(0, &format!("{step_down} --strict"));
-        assert_eq!(sql(&hosts, 1 - former, "select pg_is_in_recovery()"), "f");
+        assert_eq!(hosts.sql(1 - former, "select pg_is_in_recovery()"), "f");
         assert!(!changes(&hosts, &step_down));
         assert!(!changes(&hosts, "tamadactl connect"));
         assert!(hosts.succeeds(0, "tamadactl why db2").starts_with("Cluster main"));

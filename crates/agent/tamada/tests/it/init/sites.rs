@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use super::hosts::Hosts;
 use crate::cluster::{LIMIT, poll_for, wait};
+use crate::sql::Session;
 use crate::testbed::Testbed;
 use crate::testbed::cable::Impairment;
 use crate::testbed::namespaces::with_machines;
@@ -115,7 +116,7 @@ impl ThreeSites {
     }
 
     fn sql(&self, host: usize, sql: &str) -> Result<String, String> {
-        self.hosts.run(host, &format!("timeout 5 psql -XAtqc '{sql}'"))
+        self.hosts.try_sql_in(host, Session { timeout: Some(Duration::from_secs(5)), ..Session::DEFAULT }, &[sql])
     }
 
     fn write(&self, host: usize) -> bool {

@@ -6,7 +6,8 @@ use rustix::process::Signal;
 
 use super::hosts::Hosts;
 use crate::cluster::{signal, wait};
-use crate::major_upgrade::three_members::{NAMES, SOCKETS, leader, sql, with_a_past_on};
+use crate::major_upgrade::three_members::{NAMES, leader, with_a_past_on};
+use crate::sql::SOCKETS;
 
 /// The consumer ends with its connection.
 fn start_consumer(hosts: &Hosts, primary: usize) {
@@ -19,12 +20,12 @@ fn is_consumed(hosts: &Hosts, row: u32) -> bool {
 }
 
 fn insert_and_consume(hosts: &Hosts, primary: usize, row: u32) {
-    sql(hosts, primary, &format!("insert into t values ({row})"));
+    hosts.wait_for_sql(primary, &format!("insert into t values ({row})"));
     wait(&format!("the consumer has row {row}"), || is_consumed(hosts, row).then_some(()));
 }
 
 fn await_value(hosts: &Hosts, host: usize, query: &str, expected: &str) {
-    wait(&format!("{query} returns '{expected}'"), || (sql(hosts, host, query) == expected).then_some(()));
+    wait(&format!("{query} returns '{expected}'"), || (hosts.wait_for_sql(host, query) == expected).then_some(()));
 }
 
 fn others(primary: usize) -> Vec<usize> {
@@ -34,8 +35,8 @@ fn others(primary: usize) -> Vec<usize> {
 fn await_copies(hosts: &Hosts, primary: usize) {
     let usable = "select count(*) from pg_replication_slots where synced and not temporary";
     wait("the standbys have usable copies", || {
-        sql(hosts, primary, "select pg_log_standby_snapshot()");
-        others(primary).into_iter().all(|host| sql(hosts, host, usable) == "1").then_some(())
+        hosts.wait_for_sql(primary, "select pg_log_standby_snapshot()");
+        others(primary).into_iter().all(|host| hosts.wait_for_sql(host, usable) == "1").then_some(())
     });
 }
 
@@ -55,7 +56,10 @@ fn a_consumer_goes_on_after_a_switchover_a_stall_and_a_failover() {
 
         // A fixed list names the primary's own slot sooner or later.
         let first = leader(&hosts, 0, 2);
-        sql(&hosts, first, "select pg_create_logical_replication_slot('cdc', 'test_decoding', false, false, true)");
+        hosts.wait_for_sql(
+            first,
+            "select pg_create_logical_replication_slot('cdc', 'test_decoding', false, false, true)",
+        );
         edit(&hosts, "-p synchronized_standby_slots=db1,db2,db3");
         let finding = format!("synchronized_standby_slots lists {}, which", NAMES[first]);
         wait("doctor names the slot", || doctor(&hosts).find(&finding));
@@ -72,16 +76,16 @@ fn a_consumer_goes_on_after_a_switchover_a_stall_and_a_failover() {
         insert_and_consume(&hosts, second, 2002);
 
         // The quorum commits without the frozen standby, but the consumer waits until that has left the quorum.
-        let receiver = sql(&hosts, first, "select pid from pg_stat_wal_receiver").parse().unwrap();
+        let receiver = hosts.wait_for_sql(first, "select pid from pg_stat_wal_receiver").parse().unwrap();
         signal(receiver, Signal::STOP);
         insert_and_consume(&hosts, second, 2003);
-        assert!(!sql(&hosts, second, SHOW).contains(NAMES[first]));
+        assert!(!hosts.wait_for_sql(second, SHOW).contains(NAMES[first]));
         signal(receiver, Signal::CONT);
         await_value(&hosts, second, SHOW, &slots_of(&others(second)));
 
         await_copies(&hosts, second);
         hosts.cluster.kill_host(second);
-        let is_primary = |host: &usize| sql(&hosts, *host, "select pg_is_in_recovery()") == "f";
+        let is_primary = |host: &usize| hosts.wait_for_sql(*host, "select pg_is_in_recovery()") == "f";
         let third = wait("a standby is promoted", || others(second).into_iter().find(is_primary));
         start_consumer(&hosts, third);
         insert_and_consume(&hosts, third, 2004);

@@ -9,15 +9,16 @@ use super::hosts::Hosts;
 use super::on_hosts;
 use super::restore::shows;
 use crate::cluster::wait;
+use crate::sql::Session;
 
 const WITNESS: usize = 2;
 const PUBLISHER: usize = 3;
-const SUBSCRIBE: &str = "create subscription \\\"Feed\\\" connection 'host=10.0.0.4 dbname=shop user=feed' publication p with (slot_name = feed)";
+const SUBSCRIBE: &str = "create subscription \"Feed\" connection 'host=10.0.0.4 dbname=shop user=feed' publication p with (slot_name = feed)";
 const GAP: &str = "the subscription Feed in the database shop may have skipped rows";
 const ROWS: &str = "select count(*) from t";
 
 fn shop(hosts: &Hosts, host: usize, statement: &str) -> Result<String, String> {
-    hosts.run(host, &format!("psql -AtXq shop -c \"{statement}\"")).map(|output| output.trim().to_owned())
+    hosts.try_sql_in(host, Session { database: "shop", ..Session::DEFAULT }, &[statement])
 }
 
 fn await_value(hosts: &Hosts, host: usize, query: &str, expected: &str) {
@@ -111,7 +112,7 @@ fn skipped_rows_are_reported_until_they_are_accepted() {
         await_value(&hosts, first, "select subsynccommit from pg_subscription", "on");
         hosts.succeeds(first, "tamadactl edit-config --force -s synchronous_subscriptions=false");
         shows(&hosts, first, "tamadactl show-config --effective | grep synchronous_subscriptions", "false");
-        shop(&hosts, first, "alter subscription \\\"Feed\\\" set (synchronous_commit = off)").unwrap();
+        shop(&hosts, first, "alter subscription \"Feed\" set (synchronous_commit = off)").unwrap();
         hosts.switch_over(first);
         let old = leader(&hosts);
         publish(&hosts, 101..=200);
@@ -200,7 +201,7 @@ fn after_a_recovery_a_subscription_waits_for_the_command_and_is_reported_until_i
         let primary = leader(&hosts);
         await_value(&hosts, primary, "select max(n), count(*) from t", "300|200");
         assert!(!shows(&hosts, primary, "tamadactl doctor", GAP).contains("start-jobs"));
-        for statement in ["drop subscription \\\"Feed\\\"", "truncate t", SUBSCRIBE] {
+        for statement in ["drop subscription \"Feed\"", "truncate t", SUBSCRIBE] {
             shop(&hosts, primary, statement).unwrap();
         }
         await_value(&hosts, primary, ROWS, "300");

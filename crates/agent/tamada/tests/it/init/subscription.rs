@@ -9,7 +9,8 @@ use tamada_model::Lsn;
 use super::hosts::Hosts;
 use super::on_hosts;
 use crate::cluster::{bin_of, pg_bin, wait};
-use crate::major_upgrade::three_members::{SOCKETS, leader, sql, try_sql};
+use crate::major_upgrade::three_members::leader;
+use crate::sql::Session;
 
 const WITNESS: usize = 2;
 const SUBSCRIBER: usize = 3;
@@ -27,12 +28,11 @@ fn with_majors(test: fn(Hosts)) {
 
 /// Runs each statement once, in a transaction of its own, and returns the output.
 fn execute(hosts: &Hosts, host: usize, statements: &[&str]) -> String {
-    let options = statements.iter().map(|statement| format!("-c \"{statement}\"")).collect::<Vec<_>>().join(" ");
-    hosts.succeeds(host, &format!("psql -h {SOCKETS} -AtXq -v ON_ERROR_STOP=1 postgres {options}")).trim().to_owned()
+    hosts.sql_in(host, Session::DEFAULT, statements)
 }
 
 fn await_value(hosts: &Hosts, host: usize, query: &str, expected: &str) {
-    wait(&format!("{query} returns '{expected}'"), || (try_sql(hosts, host, query)? == expected).then_some(()));
+    wait(&format!("{query} returns '{expected}'"), || (hosts.try_sql(host, query).ok()? == expected).then_some(()));
 }
 
 fn doctor(hosts: &Hosts, host: usize) -> String {
@@ -84,7 +84,7 @@ fn publish(hosts: &mut Hosts, major: u32, edit: &str) -> usize {
     let publish =
         "create publication shop for table t; create user feed replication password 'feed'; grant select on t to feed";
     execute(hosts, primary, &[table, publish, "insert into t values (1)"]);
-    sql(hosts, SUBSCRIBER, table);
+    hosts.wait_for_sql(SUBSCRIBER, table);
     primary
 }
 
@@ -99,12 +99,12 @@ enum Copied {
 fn await_copy(hosts: &Hosts, standby: usize, copied: Copied) {
     wait("the standby has a usable copy", || {
         // The slot's `catalog_xmin` advances only after a checkpoint's record of the running transactions.
-        try_sql(hosts, 1 - standby, "checkpoint");
+        hosts.try_sql(1 - standby, "checkpoint").ok();
         match copied {
             Copied::Logs(message) => hosts.cluster.log(standby).find(message).map(drop),
             Copied::Has(count, condition) => {
                 let query = format!("select count(*) from pg_replication_slots where {condition}");
-                (try_sql(hosts, standby, &query)? == count.to_string()).then_some(())
+                (hosts.try_sql(standby, &query).ok()? == count.to_string()).then_some(())
             }
         }
     });
@@ -117,7 +117,7 @@ fn switch_over_and_fail_over(hosts: &mut Hosts, first: usize, copied: Copied) ->
     let second = 1 - first;
     await_copy(hosts, second, copied);
     hosts.switch_over(first);
-    sql(hosts, second, "insert into t values (2)");
+    hosts.wait_for_sql(second, "insert into t values (2)");
     await_value(hosts, SUBSCRIBER, ROWS, "1 2");
     await_copy(hosts, first, copied);
     assert_eq!(gaps(hosts, second), [""; 0]);
@@ -148,8 +148,8 @@ fn a_subscription_that_waits_for_the_standby_misses_nothing() {
         await_value(&hosts, first, is_held, "t");
         let (primary, _) =
             switch_over_and_fail_over(&mut hosts, first, Copied::Logs("shop is safe to be used after a failover"));
-        assert_eq!(sql(&hosts, SUBSCRIBER, ROWS), "1 2 3 4");
-        assert_eq!(sql(&hosts, primary, "show sync_replication_slots"), "off");
+        assert_eq!(hosts.wait_for_sql(SUBSCRIBER, ROWS), "1 2 3 4");
+        assert_eq!(hosts.wait_for_sql(primary, "show sync_replication_slots"), "off");
 
         execute(
             &hosts,
@@ -172,7 +172,7 @@ fn a_subscription_with_its_defaults_misses_nothing_and_takes_its_slot_along() {
         await_value(&hosts, SUBSCRIBER, ROWS, "1");
         let copied = Copied::Has(1, "synced and not temporary");
         let (primary, _) = switch_over_and_fail_over(&mut hosts, first, copied);
-        assert_eq!(sql(&hosts, SUBSCRIBER, ROWS), "1 2 3 4");
+        assert_eq!(hosts.wait_for_sql(SUBSCRIBER, ROWS), "1 2 3 4");
 
         execute(&hosts, SUBSCRIBER, &["drop subscription shop"]);
         hosts.cluster.testbed.heal_network();
@@ -194,7 +194,7 @@ fn the_wal_that_a_subscription_has_missed_is_reported_until_it_is_made_again() {
         assert!(!findings.contains("setting-not-applied"), "{findings}");
         let (primary, missed) =
             switch_over_and_fail_over(&mut hosts, first, Copied::Logs("shop has a usable copy here"));
-        assert_eq!(sql(&hosts, SUBSCRIBER, ROWS), "-1 1 2 4");
+        assert_eq!(hosts.wait_for_sql(SUBSCRIBER, ROWS), "-1 1 2 4");
         let gap = wait("the gap is an event", || gaps(&hosts, primary).pop());
         let range: Vec<Lsn> = gap.split([' ', ':']).filter_map(Lsn::parse).collect();
         assert!(range[0] < missed && missed < range[1], "{gap} lacks {missed}");
@@ -232,7 +232,7 @@ fn postgresql_copies_a_permanent_slot_beside_a_failover_slot() {
             .replace("publication shop", "publication nothing");
         execute(&hosts, SUBSCRIBER, &[&format!("{second} with (failover = true)")]);
         let (primary, _) = switch_over_and_fail_over(&mut hosts, first, Copied::Has(2, "synced and not temporary"));
-        assert_eq!(sql(&hosts, SUBSCRIBER, ROWS), "1 2 3 4");
+        assert_eq!(hosts.wait_for_sql(SUBSCRIBER, ROWS), "1 2 3 4");
         assert_eq!(gaps(&hosts, primary), [""; 0]);
 
         // The former primary has no copies after its rewind, and only PostgreSQL can copy a slot that it has copied before.
@@ -261,7 +261,7 @@ fn a_subscription_waits_for_the_standby_after_major_upgrades() {
         assert_eq!(gaps(&hosts, primary), [""; 0]);
         let primary = upgrade(&hosts, "--to 18");
         let (primary, _) = switch_over_and_fail_over(&mut hosts, primary, Copied::Has(1, "failover"));
-        assert_eq!(sql(&hosts, SUBSCRIBER, ROWS), "1 2 3 4");
+        assert_eq!(hosts.wait_for_sql(SUBSCRIBER, ROWS), "1 2 3 4");
         assert_eq!(gaps(&hosts, primary), [""; 0]);
     });
 }

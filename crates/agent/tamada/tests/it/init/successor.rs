@@ -4,7 +4,7 @@
 use std::fs;
 
 use super::backups_setup::{
-    SECRET, archive_wal, directory, leader, serve_instance_metadata, sql, start_alone, start_s3, temporary_keys,
+    SECRET, archive_wal, directory, leader, serve_instance_metadata, start_alone, start_s3, temporary_keys,
     wait_for_backup,
 };
 use super::hosts::Hosts;
@@ -139,7 +139,7 @@ fn a_former_host_stays_out_of_the_successor_until_it_is_added() {
         }
         let primary = leader(&hosts);
         wait_for_backup(&hosts, 0);
-        sql(&hosts, primary, "create table t as select 1 as n");
+        hosts.sql(primary, "create table t as select 1 as n");
         archive_wal(&hosts, primary);
         let former = |name: &str| hosts.succeeds(1, &format!("tamadactl password show {name}")).trim().to_owned();
         let (superuser, rest) = (former("superuser"), former("restapi"));
@@ -165,7 +165,7 @@ fn a_former_host_stays_out_of_the_successor_until_it_is_added() {
         hosts.succeeds(1, &format!("rm -r etc db2 postgresql {}", hosts.cluster.data_dir(1).display()));
         hosts.set_up(1, "db2");
         hosts.wait_for_replicas(1, 1);
-        assert_eq!(sql(&hosts, 1, "table t"), "1");
+        assert_eq!(hosts.sql(1, "table t"), "1");
     });
 }
 
@@ -183,7 +183,7 @@ fn an_encrypted_repository_in_s3_is_restored_with_temporary_keys_or_an_instance_
         let passphrase = "PGBACKREST_REPO1_CIPHER_PASS='two words'";
         start_alone(&mut hosts, 0, &format!("{keys} {passphrase}"), &format!("--backup-repo {url}"));
         wait_for_backup(&hosts, 0);
-        sql(&hosts, 0, "create table t as select 1 as n");
+        hosts.sql(0, "create table t as select 1 as n");
         archive_wal(&hosts, 0);
 
         let no_keys = "AWS_ACCESS_KEY_ID= AWS_SECRET_ACCESS_KEY= AWS_SESSION_TOKEN=";
@@ -200,7 +200,7 @@ fn an_encrypted_repository_in_s3_is_restored_with_temporary_keys_or_an_instance_
         refusal(&format!("{keys} AWS_SECRET_ACCESS_KEY=wrong {passphrase}"), "403");
         role.set(temporary_keys(&hosts)).unwrap();
         start_alone(&mut hosts, 2, &format!("{no_keys} {passphrase}"), &copy);
-        assert_eq!(sql(&hosts, 2, "table t"), "1");
+        assert_eq!(hosts.sql(2, "table t"), "1");
 
         // The kept directory has the passphrase.
         lose_data(&mut hosts, 0);
@@ -208,6 +208,6 @@ fn an_encrypted_repository_in_s3_is_restored_with_temporary_keys_or_an_instance_
             "rm -r etc; PGBACKREST_REPO1_CIPHER_PASS= AWS_ACCESS_KEY_ID=tester AWS_SECRET_ACCESS_KEY={SECRET} AWS_SESSION_TOKEN="
         );
         start_alone(&mut hosts, 0, &keys, &format!("--backup-repo {url} --restore"));
-        assert_eq!(sql(&hosts, 0, "table t"), "1");
+        assert_eq!(hosts.sql(0, "table t"), "1");
     });
 }

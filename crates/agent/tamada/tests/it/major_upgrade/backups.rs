@@ -1,6 +1,6 @@
 //! Backups and restored copies across an upgrade and its rollback.
 
-use super::three_members::{NAMES, leader, sql, wait_for_rows, with_a_past, with_a_past_from};
+use super::three_members::{NAMES, leader, wait_for_rows, with_a_past, with_a_past_from};
 use crate::cluster::{bin_of, wait};
 use crate::init::hosts::Hosts;
 
@@ -24,7 +24,7 @@ fn each_version_gets_a_backup_that_restores_and_a_copy_outlives_the_upgrade() {
         hosts.succeeds(0, "mkdir repo && tamadactl backups setup --force --repo $PWD/repo");
         let primary = leader(&hosts, 0, 2);
         let (standby, reserve) = ((primary + 1) % 3, NAMES[(primary + 2) % 3]);
-        sql(&hosts, primary, "select pg_create_restore_point('p')");
+        hosts.wait_for_sql(primary, "select pg_create_restore_point('p')");
         hosts.succeeds(0, &format!("tamadactl pitr --beside --target-name p --member {}", NAMES[standby]));
 
         upgrade(&hosts, &format!("--to 18 --reserve {reserve}"));
@@ -51,11 +51,11 @@ fn a_cluster_with_fast_failover_is_backed_up_recovered_and_upgraded() {
         let is_in_force = || hosts.run(0, "tamadactl why").ok()?.find("fast failover is in force");
         hosts.succeeds(0, "mkdir repo && tamadactl backups setup --force --repo $PWD/repo");
         let primary = leader(&hosts, 0, 2);
-        sql(&hosts, primary, "select pg_logical_emit_message(true, 'several segments', repeat('x', 10000000))");
+        hosts.wait_for_sql(primary, "select pg_logical_emit_message(true, 'several segments', repeat('x', 10000000))");
         // pgBackRest records the end of a backup in whole seconds.
-        sql(&hosts, primary, "insert into t select 1001 from pg_sleep(1)");
-        let time = sql(&hosts, primary, "select now()");
-        sql(&hosts, primary, "delete from t");
+        hosts.wait_for_sql(primary, "insert into t select 1001 from pg_sleep(1)");
+        let time = hosts.wait_for_sql(primary, "select now()");
+        hosts.wait_for_sql(primary, "delete from t");
         hosts.succeeds(0, "tamadactl backups verify");
         hosts.succeeds(0, &format!("tamadactl pitr --beside --target-time '{time}' && tamadactl pitr --discard"));
         hosts.succeeds(0, &format!("tamadactl pitr main --force --target-time '{time}'"));
@@ -67,7 +67,7 @@ fn a_cluster_with_fast_failover_is_backed_up_recovered_and_upgraded() {
         upgrade(&hosts, "--to 18");
         hosts.succeeds(0, "tamadactl upgrade --force --finalize && tamadactl backups verify");
         (0..3).for_each(|host| wait_for_rows(&hosts, host, 18, 1001));
-        assert_eq!(sql(&hosts, leader(&hosts, 0, 2), "show wal_segment_size"), "4MB");
+        assert_eq!(hosts.wait_for_sql(leader(&hosts, 0, 2), "show wal_segment_size"), "4MB");
         wait("it is in force after the upgrade", is_in_force);
     });
 }
@@ -95,8 +95,8 @@ fn a_time_before_the_upgrade_is_restored_by_hand_and_after_a_rollback_by_pitr() 
         hosts.succeeds(0, "mkdir repo && tamadactl backups setup --force --repo $PWD/repo && tamadactl backups verify");
         let label = hosts.succeeds(0, "readlink repo/backup/main/latest").trim().to_owned();
         let primary = leader(&hosts, 0, 2);
-        let time = sql(&hosts, primary, "select clock_timestamp() from pg_sleep(1)");
-        sql(&hosts, primary, "delete from t where n > 10");
+        let time = hosts.wait_for_sql(primary, "select clock_timestamp() from pg_sleep(1)");
+        hosts.wait_for_sql(primary, "delete from t where n > 10");
         let pitr = format!("tamadactl pitr main --target-time '{time}'");
 
         upgrade(&hosts, "--to 18");
@@ -113,7 +113,7 @@ fn a_time_before_the_upgrade_is_restored_by_hand_and_after_a_rollback_by_pitr() 
         let listing = hosts.succeeds(0, "tamadactl backups");
         assert!(listing.contains(&format!("| {label} ")) && !listing.contains("is missing"), "{listing}");
         // This replay reads the archives from before the upgrade and after the rollback.
-        sql(&hosts, leader(&hosts, 0, 2), "select pg_create_restore_point('p')");
+        hosts.wait_for_sql(leader(&hosts, 0, 2), "select pg_create_restore_point('p')");
         assert!(
             hosts.succeeds(0, "tamadactl pitr --beside --target-name p && tamadactl pitr --discard").contains(&label)
         );

@@ -6,19 +6,19 @@ use crate::cluster::wait;
 use crate::init::hosts::Hosts;
 use crate::init::scripts::{changes, changes_once};
 
-use super::three_members::{NAMES, leader, sql, try_sql, wait_for_phase, wait_for_rows, with_a_past, with_a_past_on};
+use super::three_members::{NAMES, leader, wait_for_phase, wait_for_rows, with_a_past, with_a_past_on};
 
 const UPGRADE: &str = "tamadactl upgrade --to 18 --force";
 const ROLLBACK_IN_BACKGROUND: &str = "tamadactl upgrade --rollback --force >rollback.log 2>&1 &";
 const UNLOGGED: &str = "create unlogged table u (n serial primary key); insert into u default values";
 
 fn assert_unlogged_is_kept(hosts: &Hosts, primary: usize) {
-    assert_eq!(sql(hosts, primary, "select n, is_called from u, u_n_seq"), "1|t");
+    assert_eq!(hosts.wait_for_sql(primary, "select n, is_called from u, u_n_seq"), "1|t");
 }
 
 /// The inode of the table's file, and its number of links.
 fn table_file(hosts: &Hosts, host: usize) -> (u64, u64) {
-    let path = hosts.cluster.data_dir(host).join(sql(hosts, host, "select pg_relation_filepath('t')"));
+    let path = hosts.cluster.data_dir(host).join(hosts.wait_for_sql(host, "select pg_relation_filepath('t')"));
     path.metadata().map(|file| (file.ino(), file.nlink())).unwrap()
 }
 
@@ -42,13 +42,13 @@ fn upgrade_finalize_and_fail_over(from: u32) {
     with_a_past_on(from, |mut hosts, primary| {
         let [standby, reserve] = standbys(primary);
         let files = [0, 1, 2].map(|host| table_file(&hosts, host));
-        sql(&hosts, primary, UNLOGGED);
-        sql(&hosts, primary, "create extension pg_buffercache");
+        hosts.wait_for_sql(primary, UNLOGGED);
+        hosts.wait_for_sql(primary, "create extension pg_buffercache");
         let output = hosts.succeeds(standby, UPGRADE);
         eprintln!("{output}");
         assert!(output.contains("Note: these extensions have kept their version: pg_buffercache"), "{output}");
         assert_unlogged_is_kept(&hosts, primary);
-        sql(&hosts, primary, "insert into t values (0)");
+        hosts.wait_for_sql(primary, "insert into t values (0)");
         wait_for_rows(&hosts, standby, 18, 1001);
         assert_eq!(hosts.cluster.postmaster(reserve), None);
 
@@ -68,7 +68,7 @@ fn upgrade_finalize_and_fail_over(from: u32) {
             std::fs::write(notes, r#"{"warnings": ["It has odd things."]}"#).unwrap();
         }
         hosts.cluster.kill_host(primary);
-        let writes = |host: &usize| try_sql(&hosts, *host, "insert into t values (-1)").is_some();
+        let writes = |host: &usize| hosts.try_sql(*host, "insert into t values (-1)").is_ok();
         let successor = wait("a standby takes over", || [standby, reserve].into_iter().find(writes));
         wait_for_rows(&hosts, reserve, 18, 1002);
         wait("it is reported", || hosts.run(standby, "tamadactl upgrade").ok()?.find("Warning: It has odd things."));
@@ -78,16 +78,16 @@ fn upgrade_finalize_and_fail_over(from: u32) {
         assert!(notes());
         let update = "tamadactl upgrade --update-extensions";
         assert!(hosts.run(standby, &format!("echo n | {update}")).unwrap_err().contains("Nothing was changed"));
-        sql(&hosts, successor, "update pg_extension set extversion = '0' where extname = 'plpgsql'");
+        hosts.wait_for_sql(successor, "update pg_extension set extversion = '0' where extname = 'plpgsql'");
         assert!(hosts.run(standby, &format!("{update} --force")).unwrap_err().contains("fails for plpgsql"));
         hosts.succeeds(standby, &format!("{update} --abort"));
         let state = || hosts.run(standby, "tamadactl upgrade").ok().filter(|it| !it.contains("fails for"));
         wait("the update is withdrawn", || state()?.find("kept their version: plpgsql"));
-        sql(&hosts, successor, "update pg_extension set extversion = '1.0' where extname = 'plpgsql'");
+        hosts.wait_for_sql(successor, "update pg_extension set extversion = '1.0' where extname = 'plpgsql'");
         hosts.succeeds(standby, &format!("{update} --force"));
         assert!(!notes());
         let outdated = "select count(*) from pg_available_extensions where installed_version <> default_version";
-        wait("the extension is updated", || (sql(&hosts, standby, outdated) == "0").then_some(()));
+        wait("the extension is updated", || (hosts.wait_for_sql(standby, outdated) == "0").then_some(()));
     });
 }
 
@@ -103,7 +103,9 @@ fn a_new_primary_that_admits_no_client_is_repaired_without_a_reserve() {
         printed("Are you sure");
         let set = |value| format!("tamadactl edit-config --force -p session_preload_libraries={value}");
         hosts.succeeds(primary, &set("adminpack"));
-        wait("it is set", || (sql(&hosts, primary, "show session_preload_libraries") == "adminpack").then_some(()));
+        wait("it is set", || {
+            (hosts.wait_for_sql(primary, "show session_preload_libraries") == "adminpack").then_some(())
+        });
         hosts.succeeds(primary, "touch go");
 
         printed("If the new version admits no client");
@@ -124,14 +126,17 @@ fn an_aborted_upgrade_leaves_the_old_version_and_can_be_repeated() {
         hosts.run(primary, "tamadactl upgrade --to 99 --force").expect_err("that version is not installed");
         assert_eq!(hosts.cluster.postmaster(primary), postmaster);
 
-        sql(&hosts, primary, UNLOGGED);
+        hosts.wait_for_sql(primary, UNLOGGED);
         // These keep pg_upgrade busy until the abort arrives.
-        sql(&hosts, primary, &(0..500).map(|n| format!("create table t{n} (n serial)")).collect::<Vec<_>>().join(";"));
+        hosts.wait_for_sql(
+            primary,
+            &(0..500).map(|n| format!("create table t{n} (n serial)")).collect::<Vec<_>>().join(";"),
+        );
         hosts.succeeds(primary, &format!("{UPGRADE} >upgrade.log 2>&1 &"));
         wait_for_phase(&hosts, primary, "upgrading");
         hosts.succeeds(primary, "tamadactl upgrade --abort --force");
         assert_unlogged_is_kept(&hosts, primary);
-        sql(&hosts, primary, "insert into t values (0)");
+        hosts.wait_for_sql(primary, "insert into t values (0)");
         (0..3).for_each(|host| wait_for_rows(&hosts, host, 15, 1001));
 
         leader(&hosts, primary, 2);
@@ -145,12 +150,12 @@ fn a_rollback_promotes_the_reserve_and_clones_the_others() {
     with_a_past(|hosts, primary| {
         let [_, reserve] = standbys(primary);
         hosts.succeeds(primary, UPGRADE);
-        sql(&hosts, primary, "delete from t");
+        hosts.wait_for_sql(primary, "delete from t");
         let reinit = hosts.run(primary, &format!("tamadactl reinit main {} --force", NAMES[reserve]));
         assert!(reinit.unwrap_or_else(|refusal| refusal).contains("reserve"));
 
         hosts.succeeds(primary, "tamadactl upgrade --rollback --force");
-        sql(&hosts, reserve, "insert into t values (0)");
+        hosts.wait_for_sql(reserve, "insert into t values (0)");
         (0..3).for_each(|host| wait_for_rows(&hosts, host, 15, 1001));
         assert_eq!(leader(&hosts, primary, 2), reserve);
     });
@@ -164,12 +169,10 @@ fn a_standby_that_cannot_link_is_cloned_and_an_absent_one_keeps_its_data() {
         hosts.cluster.stop(absent);
         leader(&hosts, primary, 1);
         wait("it is refused for want of a reserve", || hosts.run(primary, UPGRADE).unwrap_err().find("no way back"));
-        [primary, standby].into_iter().for_each(|host| drop(sql(&hosts, host, "checkpoint")));
-        std::fs::remove_file(hosts.cluster.data_dir(standby).join(sql(
-            &hosts,
-            standby,
-            "select pg_relation_filepath('t_pkey')",
-        )))
+        [primary, standby].into_iter().for_each(|host| drop(hosts.wait_for_sql(host, "checkpoint")));
+        std::fs::remove_file(
+            hosts.cluster.data_dir(standby).join(hosts.wait_for_sql(standby, "select pg_relation_filepath('t_pkey')")),
+        )
         .unwrap();
         let output = hosts.succeeds(primary, &format!("{UPGRADE} --without-backup"));
         assert!(output.contains("warning: no standby starts with the new data"), "{output}");
@@ -209,9 +212,9 @@ fn lose_the_reserve(interrupt: fn(&mut Hosts, usize, usize)) {
     with_a_past(|mut hosts, primary| {
         let [standby, reserve] = standbys(primary);
         hosts.succeeds(primary, UPGRADE);
-        sql(&hosts, primary, "insert into t values (0)");
+        hosts.wait_for_sql(primary, "insert into t values (0)");
         interrupt(&mut hosts, primary, reserve);
-        sql(&hosts, primary, "insert into t values (-1)");
+        hosts.wait_for_sql(primary, "insert into t values (-1)");
         wait_for_rows(&hosts, standby, 18, 1002);
         hosts.start(reserve);
         wait("it is finalized", || hosts.run(primary, "tamadactl upgrade --finalize --force").ok());

@@ -13,8 +13,9 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::cluster::{bin_of, clock, pg_bin, wait};
 use crate::init::hosts::Hosts;
 use crate::init::on_hosts;
+use crate::sql::SOCKETS;
 
-use super::three_members::{NAMES, SOCKETS, leader, sql, try_sql};
+use super::three_members::{NAMES, leader};
 
 const ETCD_HOST: usize = 3;
 const ETCD: &str = "10.0.0.4:2379";
@@ -99,7 +100,7 @@ impl Run {
     }
 
     fn sql(&self, statement: &str) -> String {
-        sql(&self.hosts, self.leader(), statement)
+        self.hosts.wait_for_sql(self.leader(), statement)
     }
 
     /// Returns at the line of the log that follows the change of phase.
@@ -130,7 +131,7 @@ impl Run {
 
     /// Waits until a host other than `lost` commits.
     fn await_takeover(&self, lost: usize) {
-        let commits = |host: &usize| try_sql(&self.hosts, *host, "insert into far values (0)").is_some();
+        let commits = |host: &usize| self.hosts.try_sql(*host, "insert into far values (0)").is_ok();
         wait("another member takes writes", || (0..self.members).filter(|host| *host != lost).find(commits));
     }
 
@@ -190,7 +191,7 @@ impl Run {
             Some(text.lines().filter(|line| !line.contains("restrict ")).collect::<String>())
         };
         for host in 0..self.members {
-            assert_eq!(sql(&self.hosts, host, MAJOR), major);
+            assert_eq!(self.hosts.wait_for_sql(host, MAJOR), major);
             wait("the dumps are equal", || (dump(host)? == dump((host + 1) % self.members)?).then_some(()));
             self.hosts.succeeds(host, &format!("{programs}/pg_amcheck --heapallindexed postgres"));
             assert!(self.hosts.cluster.data_dir(host).join("pg_wal").is_symlink());

@@ -5,8 +5,9 @@ use std::path::Path;
 
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
-use super::three_members::{NAMES, SOCKETS, leader, sql, wait_for_rows, with_a_past};
+use super::three_members::{NAMES, leader, wait_for_rows, with_a_past};
 use crate::cluster::wait;
+use crate::sql::SOCKETS;
 
 /// Replaces the directory by a link in one step, so that its server can keep running.
 fn move_out(directory: &Path, place: &Path) {
@@ -30,10 +31,10 @@ fn standbys_link_in_their_own_layout_and_every_command_explains_the_reserve() {
         let ctl = |words: &str| hosts.run(standby, &format!("tamadactl {words}")).unwrap_or_else(|output| output);
         let in_place = format!("PGHOST={SOCKETS} PGOPTIONS='-c allow_in_place_tablespaces=on'");
         hosts.succeeds(primary, &format!("{in_place} psql -X postgres -c \"create tablespace s location ''\""));
-        sql(&hosts, primary, "create unlogged table u (n serial primary key); insert into u default values");
-        sql(&hosts, primary, "alter table t set tablespace s; insert into t values (0)");
-        sql(&hosts, primary, "vacuum t");
-        let link = sql(&hosts, primary, "select 'pg_tblspc/' || oid from pg_tablespace where spcname = 's'");
+        hosts.wait_for_sql(primary, "create unlogged table u (n serial primary key); insert into u default values");
+        hosts.wait_for_sql(primary, "alter table t set tablespace s; insert into t values (0)");
+        hosts.wait_for_sql(primary, "vacuum t");
+        let link = hosts.wait_for_sql(primary, "select 'pg_tblspc/' || oid from pg_tablespace where spcname = 's'");
         for host in 0..3 {
             wait_for_rows(&hosts, host, 15, 1001);
             move_out(&hosts.cluster.data_dir(host).join(&link), &hosts.home(host).join("space"));
@@ -41,7 +42,7 @@ fn standbys_link_in_their_own_layout_and_every_command_explains_the_reserve() {
         let data_dir = hosts.cluster.data_dir(standby);
         move_out(&data_dir.join("pg_wal"), &hosts.home(standby).join("wal"));
         let inode =
-            || data_dir.join(sql(&hosts, standby, "select pg_relation_filepath('t')")).metadata().unwrap().ino();
+            || data_dir.join(hosts.wait_for_sql(standby, "select pg_relation_filepath('t')")).metadata().unwrap().ino();
         let before = inode();
 
         let output = hosts.succeeds(standby, &format!("tamadactl upgrade --to 18 --reserve {reserve} --force"));
@@ -69,7 +70,7 @@ fn standbys_link_in_their_own_layout_and_every_command_explains_the_reserve() {
         assert!(!events.contains("failover from") && !events.contains("no-leader"));
         leader(&hosts, standby, 2);
         hosts.switch_over_with(standby, "--accept lost-unlogged-rows");
-        sql(&hosts, leader(&hosts, standby, 2), "insert into u default values; delete from t where n = 0");
+        hosts.wait_for_sql(leader(&hosts, standby, 2), "insert into u default values; delete from t where n = 0");
         (0..3).for_each(|host| wait_for_rows(&hosts, host, 18, 1000));
     });
 }

@@ -2,10 +2,11 @@
 
 use std::fs;
 
-use super::three_members::{NAMES, SOCKETS, leader, sql, try_sql, wait_for_rows, with_a_past};
+use super::three_members::{NAMES, leader, wait_for_rows, with_a_past};
 use crate::cluster::{bin_of, pg_bin, wait};
 use crate::init::adopt::{ADOPT, DEBIAN};
 use crate::init::on_hosts;
+use crate::sql::SOCKETS;
 
 const UPGRADE: &str = "tamadactl upgrade --to 18 --force --without-backup";
 
@@ -26,18 +27,18 @@ fn strict(failsafe: &'static str) {
         let (standby, reserve) = ((primary + 1) % 3, (primary + 2) % 3);
         let settings = format!("-s synchronous_mode_strict=true -s failsafe_mode={failsafe}");
         hosts.succeeds(primary, &format!("tamadactl edit-config --force {settings}"));
-        sql(&hosts, primary, "create unlogged table u as select 1");
+        hosts.wait_for_sql(primary, "create unlogged table u as select 1");
         eprintln!("{}", hosts.succeeds(primary, &format!("{UPGRADE} --reserve {}", NAMES[reserve])));
-        assert_eq!(sql(&hosts, primary, "insert into t values (0); table u"), "1");
+        assert_eq!(hosts.wait_for_sql(primary, "insert into t values (0); table u"), "1");
 
         hosts.cluster.kill_host(primary);
-        wait("the standby leads", || try_sql(&hosts, standby, "select pg_current_wal_lsn()"));
+        wait("the standby leads", || hosts.try_sql(standby, "select pg_current_wal_lsn()").ok());
         hosts.start(primary);
-        sql(&hosts, standby, "insert into t values (-1)");
+        hosts.wait_for_sql(standby, "insert into t values (-1)");
         wait_for_rows(&hosts, primary, 18, 1002);
 
         eprintln!("{}", hosts.succeeds(standby, "tamadactl upgrade --rollback --force"));
-        sql(&hosts, reserve, "insert into t values (0)");
+        hosts.wait_for_sql(reserve, "insert into t values (0)");
         (0..3).for_each(|host| wait_for_rows(&hosts, host, 15, 1001));
     });
 }
@@ -51,7 +52,7 @@ fn an_adopted_debian_server_is_upgraded() {
         let layout = DEBIAN.replace("port = 5433", &format!("unix_socket_directories = '{SOCKETS}'"));
         let initdb = format!("set -e; PATH={old}:$PATH DATA={data}; initdb -N $DATA; ln -s $DATA data");
         hosts.succeeds(0, &format!("{initdb}; {layout}"));
-        sql(&hosts, 0, "create table t as select 1 as n; create unlogged table u as table t");
+        hosts.wait_for_sql(0, "create table t as select 1 as n; create unlogged table u as table t");
         hosts.succeeds(0, ADOPT);
         for (host, name) in NAMES.into_iter().enumerate().take(2) {
             hosts.succeeds(host, &format!("cp -r ../home-0/main/{name} ."));
@@ -63,10 +64,10 @@ fn an_adopted_debian_server_is_upgraded() {
 
         let output = hosts.succeeds(0, &format!("{UPGRADE} && tamadactl upgrade --finalize --force"));
         assert!(!output.contains("clones"), "{output}");
-        assert_eq!(sql(&hosts, 0, "table u"), "1");
+        assert_eq!(hosts.wait_for_sql(0, "table u"), "1");
         hosts.switch_over_with(0, "--accept lost-unlogged-rows");
         let query = "select version() like 'PostgreSQL 18%', current_setting('app.token'), n from t";
-        assert_eq!([0, 1].map(|host| sql(&hosts, host, query)), ["t|it's secret|1"; 2]);
+        assert_eq!([0, 1].map(|host| hosts.wait_for_sql(host, query)), ["t|it's secret|1"; 2]);
         hosts.wait_until_healthy(0);
     });
 }
@@ -92,10 +93,10 @@ fn members_with_a_config_dir_are_upgraded_and_rolled_back() {
         let primary = leader(&hosts, 0, 2);
         let output = hosts.succeeds(0, &format!("{UPGRADE} --reserve {}", NAMES[(primary + 2) % 3]));
         assert!(!output.contains("clones"), "{output}");
-        sql(&hosts, primary, "insert into t values (0)");
+        hosts.wait_for_sql(primary, "insert into t values (0)");
         for host in [primary, (primary + 1) % 3] {
             wait_for_rows(&hosts, host, 18, 1001);
-            assert!(sql(&hosts, host, "show hba_file").ends_with("/conf/pg_hba.conf"));
+            assert!(hosts.wait_for_sql(host, "show hba_file").ends_with("/conf/pg_hba.conf"));
         }
         hosts.succeeds(0, "tamadactl upgrade --rollback --force");
         (0..3).for_each(|host| wait_for_rows(&hosts, host, 15, 1000));

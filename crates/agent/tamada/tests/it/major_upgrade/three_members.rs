@@ -5,8 +5,6 @@ use crate::init::hosts::Hosts;
 use crate::init::on_hosts;
 
 pub const NAMES: [&str; 3] = ["db1", "db2", "db3"];
-/// Debian's and conda-forge's servers have different default socket directories.
-pub const SOCKETS: &str = "/var/run/postgresql,/tmp";
 
 /// Runs a test on three members that have switched over, lost a member for a while, and changed `work_mem` to 7MB. The
 /// table `t` has 1000 rows. The test is given the leader.
@@ -29,7 +27,7 @@ pub fn with_a_past_from(options: &str, major: u32, test: impl FnOnce(Hosts, usiz
             hosts.start(host);
         }
         let first = leader(&hosts, 0, 2);
-        sql(&hosts, first, "create table t (n int primary key); insert into t select generate_series(1, 1000)");
+        hosts.wait_for_sql(first, "create table t (n int primary key); insert into t select generate_series(1, 1000)");
         hosts.switch_over(0);
         let second = leader(&hosts, 0, 2);
         hosts.cluster.kill_host(first);
@@ -47,21 +45,11 @@ pub fn leader(hosts: &Hosts, host: usize, standbys: usize) -> usize {
     NAMES.iter().position(|known| *known == name).unwrap()
 }
 
-pub fn try_sql(hosts: &Hosts, host: usize, statement: &str) -> Option<String> {
-    let psql = format!("psql -h {SOCKETS} -AtXq postgres -c \"{statement}\"");
-    hosts.run(host, &psql).ok().map(|output| output.trim().to_owned())
-}
-
-/// Repeats the statement until it succeeds.
-pub fn sql(hosts: &Hosts, host: usize, statement: &str) -> String {
-    wait(statement, || try_sql(hosts, host, statement))
-}
-
 pub fn wait_for_rows(hosts: &Hosts, host: usize, major: u32, rows: u32) {
     let query =
         "select current_setting('server_version_num')::int / 10000, current_setting('work_mem'), count(*) from t";
     wait(&format!("{} runs version {major} with {rows} rows", NAMES[host]), || {
-        try_sql(hosts, host, query).filter(|found| *found == format!("{major}|7MB|{rows}"))
+        hosts.try_sql(host, query).ok().filter(|found| *found == format!("{major}|7MB|{rows}"))
     });
 }
 

@@ -5,7 +5,7 @@ use std::os::unix::fs::symlink;
 
 use rustix::process::Signal;
 
-use super::three_members::{leader, sql, wait_for_rows};
+use super::three_members::{leader, wait_for_rows};
 use crate::cluster::{bin_of, pg_bin, signal, wait};
 use crate::init::hosts::Hosts;
 use crate::init::on_hosts;
@@ -38,15 +38,16 @@ fn start_on_18(hosts: &mut Hosts) {
 fn fail_over_and_rewind(hosts: &mut Hosts, primary: usize) -> usize {
     let standby = 1 - primary;
     // Without a record since the backup's switch, this would name the next segment.
-    let shared = sql(hosts, primary, "select pg_walfile_name(pg_switch_wal()) from pg_create_restore_point('shared')");
-    sql(hosts, primary, "insert into t values (1001)");
+    let shared =
+        hosts.wait_for_sql(primary, "select pg_walfile_name(pg_switch_wal()) from pg_create_restore_point('shared')");
+    hosts.wait_for_sql(primary, "insert into t values (1001)");
     let shared = hosts.cluster.data_dir(primary).join("pg_wal").join(shared);
     let modified = || fs::metadata(&shared).unwrap().modified().unwrap();
-    signal(sql(hosts, primary, "select pid from pg_stat_replication").parse().unwrap(), Signal::STOP);
-    sql(hosts, primary, "set synchronous_commit = local; insert into t values (0)");
+    signal(hosts.wait_for_sql(primary, "select pid from pg_stat_replication").parse().unwrap(), Signal::STOP);
+    hosts.wait_for_sql(primary, "set synchronous_commit = local; insert into t values (0)");
     hosts.cluster.kill_host(primary);
     let before = modified();
-    sql(hosts, standby, "insert into t values (1002)");
+    hosts.wait_for_sql(standby, "insert into t values (1002)");
     hosts.start(primary);
     assert_eq!(leader(hosts, standby, 1), standby);
     wait_for_rows(hosts, primary, 19, 1002);
@@ -60,13 +61,13 @@ fn fail_over_and_rewind(hosts: &mut Hosts, primary: usize) -> usize {
 fn a_cluster_is_upgraded_from_18_rewound_and_restored() {
     on_hosts(3, |mut hosts| {
         start_on_18(&mut hosts);
-        sql(&hosts, leader(&hosts, 0, 1), DATA);
+        hosts.wait_for_sql(leader(&hosts, 0, 1), DATA);
         let report = hosts.succeeds(0, "tamadactl upgrade --to 19 --force 2>&1");
         assert!(!report.contains("not tested"), "{report}");
         hosts.succeeds(0, "tamadactl upgrade --force --finalize");
         for host in 0..2 {
             wait_for_rows(&hosts, host, 19, 1000);
-            assert_eq!(sql(&hosts, host, "select sum(n), encode(lo_get(7), 'escape') from t"), "500500|large");
+            assert_eq!(hosts.wait_for_sql(host, "select sum(n), encode(lo_get(7), 'escape') from t"), "500500|large");
         }
         let backups = || (0..2).map(|host| hosts.cluster.log(host).matches("finished the full backup").count());
         wait("the backup of version 19", || (backups().sum::<usize>() > 1).then_some(()));
@@ -75,8 +76,8 @@ fn a_cluster_is_upgraded_from_18_rewound_and_restored() {
         let first = leader(&hosts, 0, 1);
         let primary = fail_over_and_rewind(&mut hosts, first);
 
-        sql(&hosts, primary, "select pg_create_restore_point('p')");
-        sql(&hosts, primary, "delete from t");
+        hosts.wait_for_sql(primary, "select pg_create_restore_point('p')");
+        hosts.wait_for_sql(primary, "delete from t");
         hosts.succeeds(0, "tamadactl backups verify && tamadactl pitr main --force --target-name p");
         (0..2).for_each(|host| wait_for_rows(&hosts, host, 19, 1002));
     });

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::{ROWS_AT_RESTORE_POINT, install_old_binary, write_history};
 use crate::cluster::wait;
-use crate::init::backups_setup::{archive_wal, directory, leader, sql};
+use crate::init::backups_setup::{archive_wal, directory, leader};
 use crate::init::hosts::Hosts;
 use crate::init::on_hosts;
 use crate::shared::copy_binary;
@@ -31,7 +31,7 @@ fn set_up_backups_by_hand(hosts: &Hosts, repository: &str) {
         format!("-p archive_mode=on -p archive_timeout=60 -p archive_command='{PGBACKREST} archive-push %p'");
     hosts.succeeds(0, &format!("tamadactl edit-config --force {settings}"));
     let is_pending = "select pending_restart from pg_settings where name = 'archive_mode'";
-    wait("restarts are pending", || (0..WITNESS).all(|host| sql(hosts, host, is_pending) == "t").then_some(()));
+    wait("restarts are pending", || (0..WITNESS).all(|host| hosts.sql(host, is_pending) == "t").then_some(()));
     hosts.succeeds(0, "tamadactl restart main --force");
     hosts.succeeds(leader(hosts), &format!("{PGBACKREST} --type=full backup"));
 }
@@ -67,12 +67,12 @@ fn upgrade(hosts: &mut Hosts) {
 
 fn fail_over(hosts: &mut Hosts) {
     let lost = leader(hosts);
-    sql(hosts, lost, "insert into kept values ('after the upgrade')");
+    hosts.sql(lost, "insert into kept values ('after the upgrade')");
     hosts.cluster.kill_host(lost);
     wait("the standby leads", || (hosts.wait_for_replicas(WITNESS, 0) != NAMES[lost]).then_some(()));
     hosts.start(lost);
     assert_eq!(leader(hosts), 1 - lost);
-    sql(hosts, 1 - lost, "insert into kept values ('after the failover')");
+    hosts.sql(1 - lost, "insert into kept values ('after the failover')");
     archive_wal(hosts, 1 - lost);
 }
 
@@ -82,7 +82,7 @@ fn rows_of_a_copy(hosts: &mut Hosts, repository: &str) -> String {
     hosts.succeeds(SPARE, &hosts.install_command(SPARE, "staging/stg"));
     hosts.start(SPARE);
     hosts.wait_for_replicas(SPARE, 0);
-    let rows = sql(hosts, SPARE, "table kept");
+    let rows = hosts.sql(SPARE, "table kept");
     hosts.cluster.stop(SPARE);
     rows
 }
@@ -108,7 +108,7 @@ fn a_cluster_from_init_keeps_its_stanza_and_is_restored_from_its_old_backup() {
             true => set_up_backups_by_hand(&hosts, &repository),
             false => drop(hosts.succeeds(0, &format!("tamadactl backups setup --force --repo {repository}"))),
         };
-        write_history(|statement| sql(&hosts, leader(&hosts), statement), back_up);
+        write_history(|statement| hosts.sql(leader(&hosts), statement), back_up);
         archive_wal(&hosts, leader(&hosts));
         let old_backups = backup_labels(&hosts);
 
@@ -135,7 +135,7 @@ fn a_cluster_from_init_keeps_its_stanza_and_is_restored_from_its_old_backup() {
 
         hosts.succeeds(0, "tamadactl pitr main --target-name before_upgrade --force");
         leader(&hosts);
-        (0..WITNESS).for_each(|host| assert_eq!(sql(&hosts, host, "table kept"), ROWS_AT_RESTORE_POINT));
+        (0..WITNESS).for_each(|host| assert_eq!(hosts.sql(host, "table kept"), ROWS_AT_RESTORE_POINT));
         hosts.succeeds(0, "tamadactl backup");
         assert_eq!(hosts.succeeds(0, &terms), "1");
     });
