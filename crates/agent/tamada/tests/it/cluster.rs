@@ -63,8 +63,8 @@ pub struct Timing {
 
 /// A leader may stall for ten seconds before it demotes itself.
 pub const DEFAULT_TIMING: Timing = Timing { ttl: 15, loop_wait: 1, retry_timeout: 5 };
-/// A leader may stall for three seconds.
-pub const SHORT_TTL: Timing = Timing { ttl: 5, loop_wait: 1, retry_timeout: 2 };
+/// The timeouts that `tamada init` writes. A leader may stall for four seconds.
+pub const SHORT_TTL: Timing = Timing { ttl: 6, loop_wait: 1, retry_timeout: 2 };
 
 pub struct Member {
     pub name: String,

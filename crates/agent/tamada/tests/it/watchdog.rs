@@ -10,7 +10,7 @@ use rustix::fs::{CWD, FileType, Mode};
 use rustix::process::Signal;
 use tamada_testing::write_script;
 
-use crate::cluster::{TestCluster, clock, pg_bin, poll_for, signal, wait};
+use crate::cluster::{SHORT_TTL, TestCluster, Timing, clock, pg_bin, poll_for, signal, wait};
 use crate::dcs::DcsKind;
 
 /// Receives what the agent writes to the device.
@@ -55,7 +55,9 @@ fn watchdog(mode: &str, cluster: &TestCluster, device: &str) -> String {
 
 /// One member, which is about to become the leader.
 fn with_a_pipe(mode: &str) -> (TestCluster, Pipe) {
-    let mut cluster = TestCluster::with_short_ttl(DcsKind::Etcd, 1);
+    let mut cluster = TestCluster::new(DcsKind::Etcd, 1);
+    // With this `ttl`, the device's timeout ends before the lease does, which calls for an extra keepalive.
+    cluster.set_timing(Timing { ttl: 5, ..SHORT_TTL });
     let pipe = Pipe::new(&cluster);
     cluster.write_configuration(0, &watchdog(mode, &cluster, "watchdog"));
     cluster.start_all();

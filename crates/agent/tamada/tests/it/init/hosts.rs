@@ -8,7 +8,7 @@ use std::process::Stdio;
 
 use rustix::process::Signal;
 
-use crate::cluster::{DEFAULT_TIMING, TestCluster, pg_bin, signal, wait};
+use crate::cluster::{DEFAULT_TIMING, SHORT_TTL, TestCluster, pg_bin, signal, wait};
 use crate::dcs::DcsKind;
 use crate::doctor::doctor_command;
 use crate::sql::{self, Session};
@@ -21,7 +21,7 @@ const ROUTER_UNIT: &str = include_str!("../../../../../../packaging/systemd/tama
 
 pub struct Hosts {
     pub cluster: TestCluster,
-    /// For a test about leases. The others get a `ttl` that a busy machine does not miss.
+    /// For a test of the class `leases`. The others get a `ttl` that a busy machine does not miss.
     pub keeps_ttl_of_init: bool,
 }
 
@@ -172,15 +172,20 @@ impl Hosts {
 
     /// Moves the data directories in the generated file, lengthens its lease, and returns the command that installs it.
     pub fn install_command(&self, host: usize, directory: &str) -> String {
+        if self.keeps_ttl_of_init
+            && let Ok(class) = std::env::var("NEXTEST_TEST_GROUP")
+        {
+            assert_eq!(class, "leases", "add this test to that class in .config/nextest.toml");
+        }
+        let ttl_of_init = format!("    ttl: {}\n", SHORT_TTL.ttl);
         let home = self.home(host).display().to_string();
         for entry in fs::read_dir(self.home(host).join(directory)).unwrap() {
             let path = entry.unwrap().path();
             let text = fs::read_to_string(&path).unwrap();
             let text = text.replace("/var/lib/postgresql/main/data", self.cluster.data_dir(host).to_str().unwrap());
             let mut text = text.replace("/var/lib", &home);
-            if !self.keeps_ttl_of_init && text.contains("    ttl: 6\n") {
-                text =
-                    text.replace("    ttl: 6\n", "    ttl: 10\n").replace("retry_timeout: 2\n", "retry_timeout: 4\n");
+            if !self.keeps_ttl_of_init && text.contains(&ttl_of_init) {
+                text = text.replace(&ttl_of_init, "    ttl: 10\n").replace("retry_timeout: 2\n", "retry_timeout: 4\n");
             }
             fs::write(&path, text).unwrap();
         }

@@ -70,7 +70,7 @@ fn at_the_shortest_ttl_the_address_is_never_on_two_hosts() {
         let (mut cluster, owners) = configured_cluster(EMBEDDED, 2, SHORT_TTL);
         for member in 0..2 {
             let text = fs::read_to_string(cluster.config(member)).unwrap();
-            let (before, after) = text.split_once("ttl: 5\n    loop_wait: 1\n    retry_timeout: 2").unwrap();
+            let (before, after) = text.split_once("ttl: 6\n    loop_wait: 1\n    retry_timeout: 2").unwrap();
             let timing = "ttl: 1.5\n    loop_wait: 0.5\n    retry_timeout: 0.5";
             fs::write(cluster.config(member), [before, timing, after].concat()).unwrap();
             start(&mut cluster, member);
