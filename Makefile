@@ -1,7 +1,7 @@
 # These targets install what they need on Debian or Ubuntu, as root or with sudo (see scripts/need.sh):
 #
 #   make demo          three members on loopback, until Ctrl-C; DCS=etcd3 uses etcd instead of the embedded store
-#   make quick         the lints, and the tests that need no server, in about three minutes
+#   make quick         the lints, the tests that need no server, and the simulator's fixed seeds, in about five minutes
 #   make test          everything that must pass before a commit; FEATURE=backups runs only one row of
 #                      docs/design/testing.md instead, with its slow variations
 #   make test-all      the same, and the slow tests: faults and mixed clusters with Patroni on each DCS; the packages

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# What `make quick` runs: the lints of `make test`, and the tests that need no PostgreSQL or DCS server.
+# What `make quick` runs: the lints of `make test`, the tests that need no PostgreSQL or DCS server, and the
+# simulator's fixed seeds.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/lib.sh
