@@ -29,7 +29,8 @@ fn each_version_gets_a_backup_that_restores_and_a_copy_outlives_the_upgrade() {
 
         upgrade(&hosts, &format!("--to 18 --reserve {reserve}"));
         hosts.succeeds(0, &format!("tamadactl backups verify --member {reserve}"));
-        assert!(hosts.run(0, "tamadactl backups setup").unwrap_err().contains("--finalize"));
+        assert!(hosts.succeeds(0, "tamadactl backups setup").contains("Backups are set up"));
+        assert!(hosts.run(0, "tamadactl backups setup --repo $PWD/other").unwrap_err().contains("--finalize"));
         hosts.cluster.kill_agent(standby);
         hosts.start(standby);
         let is_ready = |output: &String| output.contains("pg_dump");
