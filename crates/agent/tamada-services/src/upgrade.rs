@@ -5,7 +5,7 @@ use std::future::ready;
 use std::time::Duration;
 
 use tamada_dcs::{Change, key, update};
-use tamada_model::{Cluster, FollowUp, FollowUps, Operation, Report};
+use tamada_model::{Cluster, FollowUp, FollowUps, Operation, Report, Upgrade};
 use tamada_os::clock::{self, Deadline, Stopwatch};
 
 use crate::Context;
@@ -142,7 +142,7 @@ impl Repeater {
                 let mut follow_ups = key.value.follow_ups.clone();
                 follow_ups.remove(&step);
                 follow_ups.extend(left.map(|left| (step, left.clone())));
-                Change::Write(Operation::Upgrade(Box::new(key.value.with_follow_ups(follow_ups))), ())
+                Change::Write(Operation::Upgrade(Box::new(Upgrade { follow_ups, ..key.value })), ())
             })))
         };
         let written = update(&*self.context.dcs, key::Operation, Deadline::after(WRITE_TIMEOUT), change).await;

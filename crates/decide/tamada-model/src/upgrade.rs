@@ -51,7 +51,8 @@ pub struct Upgrade {
     /// The old primary's shutdown checkpoint. Known from `upgrading` on.
     #[serde(default, deserialize_with = "or_absent", skip_serializing_if = "Option::is_none")]
     pub checkpoint: Option<Lsn>,
-    /// Why an agent aborted the upgrade or gave up a rollback, or [`Self::failed_follow_ups`].
+    /// Why an agent aborted the upgrade or gave up a rollback. Releases 0.4.0 to 0.6.0 also repeat a failed
+    /// follow-up here.
     #[serde(default, deserialize_with = "or_absent", skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
     /// The system IDs that earlier upgrades and rollbacks have left behind.
@@ -133,31 +134,6 @@ impl Upgrade {
     /// purpose, and its slot retains WAL.
     pub fn held_reserve(&self) -> Option<&MemberName> {
         self.reserve.as_ref().filter(|_| self.phase.is_committed() && self.phase != UpgradePhase::Finalized)
-    }
-
-    /// What the agent has tried in vain. `error` repeats it for the readers that know no follow-ups.
-    pub fn failed_follow_ups(&self) -> Option<String> {
-        let left = [FollowUp::Statistics, FollowUp::ExtensionUpdates].map(|step| self.follow_ups.get(&step));
-        left.into_iter()
-            .flatten()
-            .filter(|text| !text.is_empty())
-            .cloned()
-            .reduce(|one, other| format!("{one}; {other}"))
-    }
-
-    /// Whether `error` only repeats the follow-ups. The key has no field for that, and an older agent would drop one.
-    pub fn repeats_follow_ups(&self) -> bool {
-        self.error == self.failed_follow_ups()
-    }
-
-    #[must_use]
-    pub fn with_follow_ups(mut self, follow_ups: FollowUps) -> Self {
-        let repeats = self.phase == UpgradePhase::Completed && self.repeats_follow_ups();
-        self.follow_ups = follow_ups;
-        if repeats {
-            self.error = self.failed_follow_ups();
-        }
-        self
     }
 
     /// How long writes were paused, roughly.

@@ -29,7 +29,7 @@ pub async fn to_the_end(ctx: &mut Context, named: &NamedCluster, first: &Upgrade
 
 pub fn conclude(ctx: &mut Context, named: &NamedCluster, upgrade: &Upgrade) {
     ctx.console.print_now(headline(&named.cluster, upgrade));
-    if let Some(error) = upgrade.error.as_ref().filter(|_| !upgrade.repeats_follow_ups()) {
+    if let Some(error) = &upgrade.error {
         let label = if upgrade.phase == UpgradePhase::Aborted { "Why" } else { "Warning" };
         ctx.console.print_now(format!("{label}: {}", one_line(error)));
     }

@@ -157,7 +157,7 @@ fn update_extensions(upgrade: &Upgrade, is_wanted: bool) -> Result<Upgrade, Upgr
     } else if follow_ups.remove(&FollowUp::ExtensionUpdates).is_some() {
         follow_ups.insert(FollowUp::OldExtensions, String::new());
     }
-    Ok(upgrade.clone().with_follow_ups(follow_ups))
+    Ok(Upgrade { follow_ups, ..upgrade.clone() })
 }
 
 fn has_primary(cluster: &Cluster) -> bool {

@@ -147,9 +147,8 @@ pub fn finishing(view: &View<'_>, key: &Key) -> Option<Step> {
         view.state.upgrade.task_end.as_ref().filter(|end| leads && matches!(end.task, UpgradeTask::Finish { .. }))?;
     Some(match &end.result {
         Ok(found) => {
-            let next =
-                Upgrade { follow_ups: found.follow_ups.clone(), ..in_next_phase(view, key, UpgradePhase::Completed) };
-            write(key, Upgrade { error: next.error.clone().or(next.failed_follow_ups()), ..next }).into()
+            let next = in_next_phase(view, key, UpgradePhase::Completed);
+            write(key, Upgrade { follow_ups: found.follow_ups.clone(), ..next }).into()
         }
         Err(error) => {
             enter_with_error(view, key, UpgradePhase::Completed, format!("{} failed: {error}", end.task.text()))
