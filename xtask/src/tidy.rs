@@ -4,6 +4,7 @@
 //! No check parses Rust: a rule that needs the syntax belongs in a `clippy.toml` or in `[workspace.lints]`.
 
 mod cases;
+mod commands;
 mod dependencies;
 mod docs;
 mod figures;
@@ -50,7 +51,7 @@ impl fmt::Display for Violation {
 
 type Check = fn(&Tree) -> Vec<Violation>;
 
-const CHECKS: &[Check] = &[lines::check, lints::check, docs::check, cases::check, sentences::check];
+const CHECKS: &[Check] = &[lines::check, lints::check, docs::check, cases::check, sentences::check, commands::check];
 
 pub fn run(root: &Path) -> ExitCode {
     match check_all(root) {

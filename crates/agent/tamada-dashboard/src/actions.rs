@@ -5,33 +5,39 @@
 
 use serde_json::{Value, json};
 use tamada_diagnose::{upgrade, way_back};
-use tamada_model::{Action, Cluster, Ongoing, shell_word};
+use tamada_model::{Action, Cluster, Ctl, Ongoing, shell_word};
 
 use crate::member::MemberView;
 use crate::overview::Overview;
 
 /// These take the cluster from the host's configuration, or from the directory of `tamada init`.
-const DAY_TWO: [(Option<Action>, &str, &str); 4] = [
-    (Some(Action::EditHba), "Allow clients", "sudo tamadactl hba add 'hostssl DB USER ADDRESS/BITS scram-sha-256'"),
+const DAY_TWO: [(Option<Action>, &str, &str); 3] = [
     (Some(Action::RotatePassword), "Rotate a password", "sudo tamadactl password rotate replication"),
     (None, "Add a host, where tamada init ran", "tamada init add DIRECTORY NAME=ADDRESS"),
     (None, "Change a host's address, where tamada init ran", "tamada init replace DIRECTORY NAME=ADDRESS"),
 ];
 
-pub struct Commands<'a> {
-    pub scope: &'a str,
-}
+pub struct Commands<'a>(pub Ctl<'a>);
 
 impl Commands<'_> {
     /// `sudo tamadactl VERB SCOPE ARGUMENTS…`. An ordinary user cannot read the installed configuration.
     pub fn line(&self, verb: &str, arguments: &[&str]) -> String {
-        let words = [&[self.scope], arguments].concat();
+        self.with_options(verb, "", arguments)
+    }
+
+    fn with_options(&self, verb: &str, options: &str, arguments: &[&str]) -> String {
+        // Without a group, these cover the whole formation.
+        let group = self.0.group.filter(|_| !matches!(verb, "why" | "doctor"));
+        let (command, words) = (Ctl::in_group(group, verb), [&[self.0.scope], arguments].concat());
         let separator = if words.iter().any(|word| word.starts_with('-')) { " --" } else { "" };
-        format!("sudo tamadactl {verb}{separator} {}", words.into_iter().map(shell_word).collect::<Vec<_>>().join(" "))
+        format!(
+            "sudo {command}{options}{separator} {}",
+            words.into_iter().map(shell_word).collect::<Vec<_>>().join(" ")
+        )
     }
 
     fn with_candidate(&self, verb: &str, name: &str) -> String {
-        self.line(&format!("{verb} --candidate={}", shell_word(name)), &[])
+        self.with_options(verb, &format!(" --candidate={}", shell_word(name)), &[])
     }
 
     pub fn for_cluster(&self, overview: &Overview<'_>, has_scheduled_switchover: bool) -> Value {
@@ -56,16 +62,18 @@ impl Commands<'_> {
             true => action("Turn automatic failover on", self.line("resume", &[])),
             false => action("Turn automatic failover off", self.line("pause", &[])),
         };
-        let rolling = Some(Action::RollingRestart);
+        let (rolling, restart) = (Some(Action::RollingRestart), |options| self.with_options("restart", options, &[]));
+        let allow = format!("sudo {} 'hostssl DB USER ADDRESS/BITS scram-sha-256'", self.0.bare("hba add"));
         let offers = [
             (None, pause),
-            (rolling, action("Apply pending restarts or a minor upgrade", self.line("restart --rolling", &[]))),
-            (rolling, action("Restart all members, one by one", self.line("restart --rolling --all", &[]))),
+            (rolling, action("Apply pending restarts or a minor upgrade", restart(" --rolling"))),
+            (rolling, action("Restart all members, one by one", restart(" --rolling --all"))),
             (None, action("Change the configuration", self.line("edit-config", &[]))),
             (None, action("List the backups", self.line("backups", &[]))),
             (None, action("List all events", self.line("events", &[]))),
             (None, action("Send a test notification", self.line("notify test", &[]))),
             (None, action("List the rules for clients", self.line("hba list", &[]))),
+            (Some(Action::EditHba), action("Allow clients", allow)),
         ];
         let day_two = DAY_TWO.map(|(row, label, command)| (row, action(label, command.to_owned())));
         let mut actions = permitted(overview.facts.keys, offers.into_iter().chain(day_two));
@@ -171,8 +179,15 @@ mod tests {
     }
 
     #[test]
+    fn a_command_for_one_citus_group_names_it() {
+        let commands = Commands(Ctl::new("main", Some(2)));
+        assert_eq!(commands.with_candidate("failover", "b"), "sudo tamadactl failover --group 2 --candidate=b main");
+        assert_eq!(commands.line("why", &["b"]), "sudo tamadactl why main b");
+    }
+
+    #[test]
     fn a_name_cannot_pass_for_an_option() {
-        let commands = Commands { scope: "main" };
+        let commands = Commands(Ctl::new("main", None));
         assert_eq!(commands.line("reinit", &["db1"]), "sudo tamadactl reinit main db1");
         assert_eq!(commands.line("reinit", &["--force"]), "sudo tamadactl reinit -- main --force");
         assert_eq!(commands.with_candidate("failover", "--force"), "sudo tamadactl failover --candidate=--force main");

@@ -120,6 +120,7 @@ async fn watch_members(
                 let events = list.all();
                 let facts = Facts {
                     at,
+                    group: report.group,
                     keys,
                     dcs,
                     dcs_error,

@@ -21,7 +21,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use tamada_api::server::DashboardReply;
 use tamada_config::Layers;
-use tamada_model::citus::with_group_option;
 use tamada_model::{Mono, Report};
 use tamada_os::{clock, locked};
 use tamada_wire::events::EventList;
@@ -108,8 +107,7 @@ impl Dashboard {
     }
 
     fn publish(&self, overview: &serde_json::Value) {
-        let group = tamada_config::citus_group(&self.layers.borrow().local);
-        let body = Bytes::from(with_group_option(&overview.to_string(), group).into_owned());
+        let body = Bytes::from(overview.to_string());
         if let Some(session) = &mut *locked(&self.session) {
             session.overview = Some(body);
         }

@@ -61,7 +61,7 @@ fn lost(name: &MemberName, entry: &RosterEntry, facts: &Facts<'_>, mode: Cluster
     MemberWhy {
         seconds: entry.lost_since.map(|since| elapsed(since, facts.at).as_secs()),
         cause: Some("its host or its agent is down, or cannot reach the DCS".to_owned()),
-        hint: Some(tamada_diagnose::host_hint::lost(name.as_str(), facts.dcs == "raft", keys, mode.pause)),
+        hint: Some(tamada_diagnose::host_hint::lost(name.as_str(), facts.dcs == "raft", keys, mode.pause, facts.group)),
         ..MemberWhy::new(name.as_str(), Code::MemberAbsent)
     }
 }

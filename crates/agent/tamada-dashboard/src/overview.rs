@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 use tamada_diagnose::Problem;
 use tamada_diagnose::doctor::{Availability, DcsNode, Outcome};
-use tamada_model::{Cluster, Report, Wall};
+use tamada_model::{Cluster, Ctl, Report, Wall};
 use tamada_wire::events::Event;
 use tamada_wire::rest::{ClusterMode, MemberStatus, MemberWhy, cluster_document};
 
@@ -17,6 +17,8 @@ use crate::{events, history, verdict};
 
 pub struct Facts<'a> {
     pub at: Wall,
+    /// The Citus group, for the commands on the page.
+    pub group: Option<i64>,
     /// From the last read of the DCS that succeeded.
     pub keys: &'a Cluster,
     /// The name of the DCS's configuration section.
@@ -39,6 +41,7 @@ impl<'a> Facts<'a> {
         let (at, dcs_error, dcs_nodes, problem, members, statuses, checkup, events) = Default::default();
         Self {
             at,
+            group: None,
             keys,
             dcs: "raft",
             dcs_error,
@@ -78,7 +81,7 @@ pub struct Overview<'a> {
 
 impl<'a> Overview<'a> {
     pub fn new(scope: &'a str, mode: ClusterMode, facts: Facts<'a>) -> Self {
-        Self { members: member::views(&facts, mode), facts, mode, commands: Commands { scope } }
+        Self { members: member::views(&facts, mode), commands: Commands(Ctl::new(scope, facts.group)), facts, mode }
     }
 
     /// `None` also while the DCS cannot be read.

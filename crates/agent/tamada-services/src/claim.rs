@@ -84,9 +84,9 @@ impl Watcher {
                 Verdict::AwaitResume => return Ok(Next::OnNews),
                 Verdict::AwaitLeader if watch < CommandClaim::LEADER_WATCHES => continue,
                 Verdict::AwaitLeader | Verdict::Keep => {
-                    "it stays a member without a vote; repeat tamadactl member remove"
+                    format!("it stays a member without a vote; repeat {}", report.ctl().bare("member remove"))
                 }
-                Verdict::Record => "its removal is recorded now",
+                Verdict::Record => "its removal is recorded now".to_owned(),
             };
             tracing::warn!("an interrupted command has taken {} out of the DCS; {outcome}", node.member);
             break;

@@ -10,16 +10,22 @@ use tamada_diagnose::Unfenced;
 use tamada_model::{Document, FailoverRequest, Reply, Request, Versioned, document};
 use tamada_wire::rest::ClusterMode;
 
-/// `None` for a request that the core has to handle. `dcs` is the name of the DCS in use.
-pub async fn write(store: &dyn Dcs, dcs: &str, request: &Request, timeout: Duration) -> Option<Reply> {
+/// `None` for a request that the core has to handle. `dcs` is the name of the DCS in use, `group` the Citus group.
+pub async fn write(
+    store: &dyn Dcs,
+    dcs: &str,
+    group: Option<i64>,
+    request: &Request,
+    timeout: Duration,
+) -> Option<Reply> {
     Some(match request {
         Request::SetFailover(request) => {
             let written = store.set_failover(request, None, timeout).await;
             failure(written, Reply::page(503)).unwrap_or(Reply::text(200, "written"))
         }
         Request::ClearFailover => clear_failover(store, timeout).await,
-        Request::PatchConfig(patch) => patch_config(store, dcs, patch, timeout).await,
-        Request::PutConfig(config) => put_config(store, dcs, config, timeout).await,
+        Request::PatchConfig(patch) => patch_config(store, dcs, group, patch, timeout).await,
+        Request::PutConfig(config) => put_config(store, dcs, group, config, timeout).await,
         Request::Restart(_)
         | Request::ScheduleRestart(..)
         | Request::CancelScheduledRestart
@@ -74,13 +80,13 @@ async fn unfenced(store: &dyn Dcs, before: &Document, after: &Document, timeout:
     Vec::from_iter(Unfenced::find(&cluster, before).map(|unfenced| unfenced.warning()))
 }
 
-async fn patch_config(store: &dyn Dcs, dcs: &str, patch: &Document, timeout: Duration) -> Reply {
+async fn patch_config(store: &dyn Dcs, dcs: &str, group: Option<i64>, patch: &Document, timeout: Duration) -> Reply {
     let Some(Versioned { version, value: before }) = current_config(store, timeout).await else {
         return Reply::page(503);
     };
     let mut after = before.clone();
     document::patch(&mut after, patch);
-    let Resolved { to_store, warnings, .. } = review_change(&before, &after, dcs);
+    let Resolved { to_store, warnings, .. } = review_change(&before, &after, dcs, group);
     let warnings = [unfenced(store, &before, &to_store, timeout).await, warnings].concat();
     if to_store != before
         && let Some(reply) = failure(store.set_config(&to_store, Some(&version), timeout).await, Reply::page(409))
@@ -90,14 +96,14 @@ async fn patch_config(store: &dyn Dcs, dcs: &str, patch: &Document, timeout: Dur
     Reply { warnings, ..Reply::json(200, Value::Object(to_store)) }
 }
 
-async fn put_config(store: &dyn Dcs, dcs: &str, config: &Document, timeout: Duration) -> Reply {
+async fn put_config(store: &dyn Dcs, dcs: &str, group: Option<i64>, config: &Document, timeout: Duration) -> Reply {
     let current = current_config(store, timeout).await;
     let before = current.as_ref().map(|current| current.value.clone()).unwrap_or_default();
     let mut after = config.clone();
     for (key, value) in before.iter().filter(|(key, _)| PROTECTIONS.contains(&key.as_str())) {
         after.entry(key).or_insert_with(|| value.clone());
     }
-    let Resolved { to_store, warnings, .. } = review_change(&before, &after, dcs);
+    let Resolved { to_store, warnings, .. } = review_change(&before, &after, dcs, group);
     let warnings = [unfenced(store, &before, &to_store, timeout).await, warnings].concat();
     let wanted = Value::Object(to_store.clone());
     let same = current.as_ref().is_some_and(|current| document::same(&Value::Object(current.value.clone()), &wanted));

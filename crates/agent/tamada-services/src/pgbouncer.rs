@@ -4,17 +4,17 @@ use std::sync::Arc;
 
 use tamada_api::metrics::{self, Kind, Page};
 use tamada_config::pooler::{PREPARED, Pooler, TOO_OLD_HINT};
-use tamada_model::{Code, POSTGRES_PORT};
+use tamada_model::{Code, Ctl, POSTGRES_PORT};
 use tamada_pg_client::hba;
 use tamada_pg_client::pooler::lookup_role;
 use tamada_pgbouncer::{ConsoleError, Inspection, Kind as Listed, Outcome, PgBouncers, TargetProblem};
 use tamada_wire::diagnostics::{PoolerStatus, Problem};
 
 /// What `tamadactl doctor` and `tamadactl pooler` report. The consoles are contacted only when they ask.
-pub async fn diagnose(pgbouncers: &PgBouncers) -> (Vec<Problem>, Vec<PoolerStatus>) {
+pub async fn diagnose(pgbouncers: &PgBouncers, ctl: Ctl<'_>) -> (Vec<Problem>, Vec<PoolerStatus>) {
     let (mut all, mut poolers) = (Vec::new(), Vec::new());
     for inspection in pgbouncers.inspect().await {
-        let problems: Vec<_> = inspection.findings.iter().map(|finding| problem(&inspection, finding)).collect();
+        let problems: Vec<_> = inspection.findings.iter().map(|finding| problem(&inspection, finding, ctl)).collect();
         all.extend_from_slice(&problems);
         let address = match inspection.kind {
             Listed::Console => continue,
@@ -26,7 +26,7 @@ pub async fn diagnose(pgbouncers: &PgBouncers) -> (Vec<Problem>, Vec<PoolerStatu
     (all, poolers)
 }
 
-fn problem(Inspection { name, kind, version, .. }: &Inspection, finding: &TargetProblem) -> Problem {
+fn problem(Inspection { name, kind, version, .. }: &Inspection, finding: &TargetProblem, ctl: Ctl<'_>) -> Problem {
     let pooler = match kind {
         Listed::Pooler(pooler) => Some(pooler),
         Listed::Console | Listed::RemovedPooler => None,
@@ -44,7 +44,7 @@ fn problem(Inspection { name, kind, version, .. }: &Inspection, finding: &Target
         ),
         TargetProblem::Unusable { user, error } => {
             let user = user.as_ref().map_or_else(|| "the default user".to_owned(), |user| format!("the user {user}"));
-            let hint = pooler.map_or_else(|| remedy(error).to_owned(), |pooler| pooler_remedy(pooler, error));
+            let hint = pooler.map_or_else(|| remedy(error).to_owned(), |pooler| pooler_remedy(pooler, error, ctl));
             (Code::PgBouncerUnusable, format!("cannot be paused for a switchover by {user}: {error}"), hint)
         }
         TargetProblem::NoKey => (
@@ -69,7 +69,7 @@ fn problem(Inspection { name, kind, version, .. }: &Inspection, finding: &Target
             "set max_prepared_statements = 200 in its pgbouncer.ini, and reload it".to_owned(),
         ),
         TargetProblem::LookupFailed(error) => {
-            (Code::PoolerLookupFailed, format!("cannot look users up: {error}"), lookup_remedy(name, error))
+            (Code::PoolerLookupFailed, format!("cannot look users up: {error}"), lookup_remedy(name, error, ctl))
         }
         TargetProblem::LookupOutdated(error) => (
             Code::PoolerLookupFailed,
@@ -80,39 +80,39 @@ fn problem(Inspection { name, kind, version, .. }: &Inspection, finding: &Target
     Problem::new(code, format!("PgBouncer {name} {message}"), &hint)
 }
 
-fn pooler_remedy(pooler: &Pooler, error: &ConsoleError) -> String {
-    let (name, address) = (&pooler.name, pooler.address());
+fn pooler_remedy(pooler: &Pooler, error: &ConsoleError, ctl: Ctl<'_>) -> String {
+    let (name, address, remove) = (&pooler.name, pooler.address(), ctl.bare("pooler remove"));
     match error {
         ConsoleError::Unreachable(_) => {
             let other_port = (pooler.port == POSTGRES_PORT).then(|| {
                 let usual = Pooler { port: tamada_config::pooler::USUAL_PORT, ..pooler.clone() }.address();
-                format!("if PgBouncer has port 6432, run `tamadactl pooler add {name}={usual}`. Otherwise ")
+                format!("if PgBouncer has port 6432, run `{} {name}={usual}`. Otherwise ", ctl.bare("pooler add"))
             });
             format!(
                 "{}check that tamada-pgbouncer.service runs on {name}, and that the members may connect to {address}; \
-                 if the host is gone, run `tamadactl pooler remove {name}`",
+                 if the host is gone, run `{remove} {name}`",
                 other_port.unwrap_or_default()
             )
         }
         ConsoleError::NotAdmin | ConsoleError::SeveralProcesses => remedy(error).to_owned(),
         ConsoleError::Refused(_) | ConsoleError::AlreadyPaused => format!(
-            "if {name} is not the name that `tamada init client` was given for {address}, run `tamadactl \
-             pooler remove {name}`, and add it under that name. Otherwise install that command's files there again; \
-             they must stem from the present secrets.key"
+            "if {name} is not the name that `tamada init client` was given for {address}, run `{remove} {name}`, and \
+             add it under that name. Otherwise install that command's files there again; they must stem from the \
+             present secrets.key"
         ),
     }
 }
 
-fn lookup_remedy(name: &str, error: &ConsoleError) -> String {
-    let (why, role) = (error.to_string(), lookup_role(name));
+fn lookup_remedy(name: &str, error: &ConsoleError, ctl: Ctl<'_>) -> String {
+    let (why, role, remove) = (error.to_string(), lookup_role(name), ctl.bare("pooler remove"));
     // Reads PostgreSQL's message, which PgBouncer passes on without its SQLSTATE.
     if why.contains("pg_hba.conf") {
-        let source = hba::refused_address(&why);
-        format!("run `tamadactl hba add 'hostssl all {role} {source} scram-sha-256'`; the applications need a rule too")
+        let (add, source) = (ctl.bare("hba add"), hba::refused_address(&why));
+        format!("run `{add} 'hostssl all {role} {source} scram-sha-256'`; the applications need a rule too")
     } else if why.contains("password authentication failed") {
         format!(
             "the leader creates the role {role}, unless it runs an older Tamada. If secrets.key has changed since, run \
-             `tamadactl pooler remove {name}`, and add it again"
+             `{remove} {name}`, and add it again"
         )
     } else {
         format!(
@@ -186,7 +186,8 @@ mod tests {
         ] {
             let name = "pool:6432".to_owned();
             let console = Inspection { name, kind: Listed::Console, version: None, findings: Vec::new() };
-            let found = problem(&console, &TargetProblem::Unusable { user: Some("bob".to_owned()), error });
+            let finding = TargetProblem::Unusable { user: Some("bob".to_owned()), error };
+            let found = problem(&console, &finding, Ctl::new("main", None));
             assert!(found.message.contains("the user bob") && found.hint.contains(remedy), "{found:?}");
         }
     }

@@ -96,8 +96,9 @@ impl Service for SubnetWatch {
         let problem = (is_used(checked) && self.postgres.hba().subnets().served.is_empty()).then(|| {
             format!(
                 "pg_hba's address {{subnets}} admits only this host, because {} is in the subnet of no interface; admit \
-                 your clients' networks with `tamadactl hba add`",
-                checked.postgres.connect_address.0
+                 your clients' networks with `{}`",
+                checked.postgres.connect_address.0,
+                checked.me.ctl().bare("hba add")
             )
         });
         Round { problems: Vec::from_iter(problem), next: Next::Within(INTERVAL), ..Round::default() }

@@ -202,7 +202,7 @@ impl<'a> DcsWait<'a> {
         self.configuration.update_secrets(cluster);
         if let Some(config) = &cluster.config {
             let cached = self.configuration.setup().dynamic;
-            if let Some(problem) = tamada_config::unusable_source(&config.value, &cached) {
+            if let Some(problem) = tamada_config::unusable_source(&config.value, &cached, self.checked().me.group) {
                 return self.refuse(problem, "the dynamic configuration is unusable").await.map(|()| None);
             }
             self.configuration.update_from_dcs(config);

@@ -313,10 +313,10 @@ impl Driver {
             Request::SetFailover(_) | Request::ClearFailover | Request::PatchConfig(_) | Request::PutConfig(_) => {
                 let (store, events) = (self.executor.dcs.clone(), self.executor.events.clone());
                 let timeout = self.agent.settings().retry_timeout;
-                let dcs = self.configuration.checked().dcs.name();
+                let (dcs, group) = (self.configuration.checked().dcs.name(), self.configuration.checked().me.group);
                 // Ends with the request.
                 tokio::spawn(async move {
-                    if let Some(reply) = dcs_requests::write(&*store, dcs, &request, timeout).await {
+                    if let Some(reply) = dcs_requests::write(&*store, dcs, group, &request, timeout).await {
                         // The client may have disconnected; the write stands.
                         let _ = reply_to.send(reply);
                     }

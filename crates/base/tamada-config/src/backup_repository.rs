@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 use tamada_model::document::scalar_text;
-use tamada_model::{Document, ManagedRepository, PgBackRestConfig, PostgresConfig, RepositoryUrl, Secret};
+use tamada_model::{Ctl, Document, ManagedRepository, PgBackRestConfig, PostgresConfig, RepositoryUrl, Secret};
 
 use crate::path::{at, integer, remove, secret, section, section_mut, set, text, text_entries, texts};
 use crate::rows::{key, row};
@@ -161,14 +161,15 @@ fn archive_command(tool: &PgBackRestConfig, file: &Path) -> String {
 }
 
 /// A warning for an edit that ends the backups, as a `PUT /config` without the section does.
-pub(crate) fn lost_settings(before: &Document, after: &Document) -> Option<String> {
+pub(crate) fn lost_settings(before: &Document, after: &Document, group: Option<i64>) -> Option<String> {
     let paths = [key!("backup.repository"), key!("backup.pgbackrest.stanza"), key!("backup.schedule")];
     let path = paths.into_iter().find(|path| at(before, path).is_some() && at(after, path).is_none())?;
     let effect = match url(before) {
         _ if path == key!("backup.schedule") => "no more backups are scheduled".to_owned(),
         Some(url) => format!(
-            "backups and archiving end, and WAL accumulates until PostgreSQL restarts; to undo that, run tamadactl \
-             backups setup --repo '{url}'"
+            "backups and archiving end, and WAL accumulates until PostgreSQL restarts; to undo that, run {} --repo \
+             '{url}'",
+            Ctl::in_group(group, "backups setup")
         ),
         None => "a member without a stanza in its own file can neither take nor restore a backup".to_owned(),
     };

@@ -28,7 +28,8 @@ pub fn shared_settings(in_force: &Document, dcs: &str) -> (Settings, Vec<String>
 
 /// Resolves an operator's change of `/config`. The warnings name every invalid value, and whatever else members will
 /// ignore or adjust because of this change. `dcs` is the name of the DCS section, which sets the shortest `ttl`.
-pub fn review_change(before: &Document, after: &Document, dcs: &str) -> Resolved {
+/// `group` is the Citus group, for the commands in the warnings.
+pub fn review_change(before: &Document, after: &Document, dcs: &str, group: Option<i64>) -> Resolved {
     let previous = in_force(before);
     let mut after = after.clone();
     after.shift_remove(LAST_VALID);
@@ -36,15 +37,15 @@ pub fn review_change(before: &Document, after: &Document, dcs: &str) -> Resolved
     let known = other_warnings(&previous, dcs);
     let others = other_warnings(&resolved.in_force, dcs);
     resolved.warnings.extend(others.into_iter().filter(|warning| !known.contains(warning)));
-    resolved.warnings.extend(side_effects(&previous, &resolved.in_force));
+    resolved.warnings.extend(side_effects(&previous, &resolved.in_force, group));
     resolved
 }
 
 /// The warnings for a valid change that removes the members' rule or the backups.
-pub fn side_effects(before: &Document, after: &Document) -> Vec<String> {
+pub fn side_effects(before: &Document, after: &Document, group: Option<i64>) -> Vec<String> {
     check::lost_member_rule(before, after)
         .into_iter()
-        .chain(crate::backup_repository::lost_settings(before, after))
+        .chain(crate::backup_repository::lost_settings(before, after, group))
         .collect()
 }
 

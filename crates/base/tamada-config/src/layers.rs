@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 use tamada_model::document::{same, scalar_text};
-use tamada_model::{Document, SynchronousMode};
+use tamada_model::{Ctl, Document, SynchronousMode};
 
 use crate::check::CheckedConfig;
 use crate::error::Location;
@@ -111,8 +111,9 @@ impl Layers {
         (!differing.is_empty()).then(|| {
             format!(
                 "{place}bootstrap.dcs applies only to a new cluster, and differs from the dynamic configuration in {}; \
-                 change those with tamadactl edit-config",
-                differing.join(", ")
+                 change those with {}",
+                differing.join(", "),
+                Ctl::in_group(self.checked.me.group, "edit-config")
             )
         })
     }

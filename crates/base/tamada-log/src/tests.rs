@@ -26,16 +26,6 @@ fn written(config: &LogConfig, events: impl FnOnce(&Handle)) -> Vec<String> {
 }
 
 #[test]
-fn a_hint_names_the_citus_group() {
-    let dir = TempDir::new("citus");
-    let config = LogConfig { citus_group: Some(2), ..config_for(&dir) };
-    assert_eq!(
-        written(&config, |_| tracing::info!("Hint: tamadactl resume")),
-        ["INFO: Hint: tamadactl resume --group 2"]
-    );
-}
-
-#[test]
 fn levels_and_fields() {
     let dir = TempDir::new("levels");
     let lines = written(&config_for(&dir), |_| {

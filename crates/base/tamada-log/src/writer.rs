@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use tamada_model::citus::with_group_option;
 use tamada_model::{LogConfig, LogLevel};
 use tamada_os::clock;
 
@@ -21,28 +20,21 @@ pub struct Setup {
     layout: Layout,
     rule: Rule,
     target: Target,
-    citus_group: Option<i64>,
 }
 
 impl Setup {
     pub fn new(config: &LogConfig, process: &ProcessInfo) -> Result<Self, LogError> {
-        Ok(Self {
-            layout: Layout::new(config, process)?,
-            rule: Rule::of(config),
-            target: Target::of(config),
-            citus_group: config.citus_group,
-        })
+        Ok(Self { layout: Layout::new(config, process)?, rule: Rule::of(config), target: Target::of(config) })
     }
 
     pub fn console(is_verbose: bool, process: &ProcessInfo) -> Self {
         let layout = Layout::console(is_verbose, process);
-        Self { layout, rule: Rule::of(&LogConfig::default()), target: Target::StandardOutput, citus_group: None }
+        Self { layout, rule: Rule::of(&LogConfig::default()), target: Target::StandardOutput }
     }
 }
 
 pub struct Writer {
     layout: Layout,
-    citus_group: Option<i64>,
     heartbeats: HeartbeatFilter,
     destination: Destination,
     queue: Arc<Queue>,
@@ -53,14 +45,7 @@ impl Writer {
     pub fn open(setup: Setup, queue: Arc<Queue>) -> Result<Self, LogError> {
         let destination = Destination::open(setup.target)?;
         let heartbeats = HeartbeatFilter::new(setup.rule);
-        Ok(Self {
-            layout: setup.layout,
-            citus_group: setup.citus_group,
-            heartbeats,
-            destination,
-            queue,
-            line: String::new(),
-        })
+        Ok(Self { layout: setup.layout, heartbeats, destination, queue, line: String::new() })
     }
 
     pub fn run(mut self) {
@@ -81,7 +66,7 @@ impl Writer {
 
     /// Always reopens the file, because logrotate may have moved it.
     fn reconfigure(&mut self, setup: Setup) {
-        (self.layout, self.citus_group) = (setup.layout, setup.citus_group);
+        self.layout = setup.layout;
         self.heartbeats.set_rule(setup.rule);
         match Destination::open(setup.target) {
             Ok(destination) => self.destination = destination,
@@ -96,6 +81,6 @@ impl Writer {
         self.line.clear();
         self.line.shrink_to(LINE_CAPACITY);
         self.layout.write(record, &mut self.line);
-        self.destination.write(&with_group_option(&self.line, self.citus_group));
+        self.destination.write(&self.line);
     }
 }

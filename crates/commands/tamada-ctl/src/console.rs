@@ -10,7 +10,6 @@ use std::fmt::Display;
 use std::io::{self, IsTerminal, Write};
 
 use serde_json::Value;
-use tamada_model::citus::with_group_option;
 use tamada_model::printable;
 use tamada_os::hidden_input::HiddenInput;
 
@@ -27,8 +26,6 @@ pub struct Console {
     terminal: bool,
     /// A write to standard output failed (a pager was closed), so a watch loop should end.
     broken: bool,
-    /// The Citus group that the messages are about, for the commands in their hints.
-    pub group: Option<i64>,
     /// Standard output has the user's own data, which must stay as it is.
     pub prints_data: bool,
     pub(crate) report: Report,
@@ -55,7 +52,6 @@ impl Console {
             input: Input::Scripted(input),
             terminal: false,
             broken: false,
-            group: None,
             prints_data: false,
             report: Report::default(),
         }
@@ -114,16 +110,14 @@ impl Console {
     /// Like `print`, but the text is not among the messages of the JSON object.
     pub(crate) fn print_table(&mut self, line: impl Display) {
         let line = format!("{line}\n");
-        let line = with_group_option(&line, self.group.filter(|_| !self.prints_data));
         if self.prints_data && !self.terminal { self.write(&line) } else { self.write(&printable(&line)) }
     }
 
     pub fn print_error(&mut self, line: &str) {
         self.flush();
-        let line = with_group_option(line, self.group);
-        self.report.add_message(&line);
+        self.report.add_message(line);
         // If standard error is closed, there is nowhere to report that.
-        let _ = writeln!(self.err, "{}", printable(&line));
+        let _ = writeln!(self.err, "{}", printable(line));
     }
 
     /// Like `print_error`, but within the width of a terminal.

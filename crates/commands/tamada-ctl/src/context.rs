@@ -14,7 +14,7 @@ use tamada_dcs::{Change, Dcs, DcsError, UpdateError, WriteResult};
 use tamada_dcs_backends::kubernetes::await_logins;
 use tamada_diagnose::Target;
 use tamada_diagnose::store::NodeStatuses;
-use tamada_model::{Cluster, DcsConfig, KubernetesConfig, Member, MemberName, shell_word};
+use tamada_model::{Cluster, Ctl, DcsConfig, KubernetesConfig, Member, MemberName, shell_word};
 use tamada_os::clock::Deadline;
 use tamada_wire::rest::MemberStatus;
 use tokio::io::AsyncWriteExt;
@@ -84,6 +84,16 @@ impl Context {
             client: None,
             dcs_clients: BTreeMap::new(),
         }
+    }
+
+    /// For the commands in hints.
+    pub fn ctl<'a>(&'a self, named: &'a NamedCluster) -> Ctl<'a> {
+        Ctl { program: &self.prog, scope: &named.scope, group: named.group }
+    }
+
+    /// [`Ctl::bare`] for the group that the command line selects.
+    pub fn bare_command(&self, args: &Args, verb: &str) -> String {
+        Ctl { program: &self.prog, scope: "", group: self.group_or_own(args) }.bare(verb)
     }
 
     /// The hint for a cluster that has not done what a command waited for.

@@ -6,7 +6,7 @@ use serde_json::Value;
 use tamada_dcs::DcsError;
 use tamada_diagnose::ForeignData;
 use tamada_diagnose::why::Problem;
-use tamada_model::citus::{COORDINATOR, Group, with_group_option};
+use tamada_model::citus::{COORDINATOR, Group};
 use tamada_model::{Cluster, Code, MemberName};
 
 use crate::cli::{Args, MEMBER};
@@ -113,11 +113,6 @@ fn missing_group(named: &NamedCluster) -> Option<String> {
 /// `main`, or `main, group 1`
 pub fn label(scope: &str, group: Option<i64>) -> String {
     group.map_or_else(|| scope.to_owned(), |group| format!("{scope}, group {group}"))
-}
-
-/// For a command whose output is about several groups, so that the console does not know which one a hint means.
-pub fn add_group_option<'a>(texts: impl IntoIterator<Item = &'a mut String>, group: Option<i64>) {
-    texts.into_iter().for_each(|text| *text = with_group_option(text, group).into_owned());
 }
 
 /// Adds the field `group` to an object that describes one.

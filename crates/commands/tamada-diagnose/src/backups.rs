@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tamada_model::{Cluster, Code, Wall, rough_duration};
+use tamada_model::{Cluster, Code, Ctl, Wall, rough_duration};
 use tamada_wire::backup_tasks::{BackupTasks, Outcome, Task};
 use tamada_wire::events::one_line;
 use tamada_wire::stanza::Ownership;
@@ -62,24 +62,25 @@ impl Problem {
         Some(one_line(&text))
     }
 
-    pub fn remedy(self, tasks: &BackupTasks, scope: &str) -> String {
+    pub fn remedy(self, tasks: &BackupTasks, ctl: Ctl<'_>) -> String {
+        let [backup, backups, stanza] = ["backup", "backups", "backups stanza"].map(|verb| ctl.command(verb));
         match self {
             Self::NotRestorable if Task::ALL.into_iter().any(|task| task.is_backup() && tasks[task].is_requested()) => {
-                format!("a backup is requested; follow it with: tamadactl backups {scope}")
+                format!("a backup is requested; follow it with: {backups}")
             }
             Self::NotRestorable => format!(
                 "check that the repository is mounted, and that archive_command stores every segment there; then: \
-                 tamadactl backup {scope}"
+                 {backup}"
             ),
             Self::Foreign => format!(
-                "a restore by hand could bring back that other data; move this cluster to a stanza of its own: tamadactl \
-                 backups stanza {scope} --new NAME"
+                "a restore by hand could bring back that other data; move this cluster to a stanza of its own: \
+                 {stanza} --new NAME"
             ),
             Self::Damaged => format!(
                 "remove the cause; for damaged pages, check the primary's disk, and switch over to a replica or rebuild \
-                 those relations; then: tamadactl backup {scope}"
+                 those relations; then: {backup}"
             ),
-            Self::Filling => format!("add space, or end what holds the expiry; see tamadactl backups {scope}"),
+            Self::Filling => format!("add space, or end what holds the expiry; see {backups}"),
             Self::ExpiryHeld => "fix that cause; old backups then expire after the next backup".to_owned(),
         }
     }
@@ -113,12 +114,8 @@ pub fn failure(tasks: &BackupTasks, task: Task) -> Option<String> {
     Some(one_line(&format!("the {} on {} failed at {}: {error}", task.noun(), last.member, minute(last.ended_at))))
 }
 
-const PASSPHRASE: &str = "give that host the repo1-cipher-pass and repo1-cipher-type of the others, and reload Tamada \
-                          there; for a repository that is not encrypted, run tamadactl backups setup; otherwise \
-                          the repository's info file is damaged";
-
 /// By a part of pgBackRest's error.
-const REMEDIES: [(&str, &str); 5] = [
+const REMEDIES: [(&str, &str); 3] = [
     (
         "[062]",
         "pgbackrest stop was run on that host; undo it there as postgres, with the --config and --stanza of \
@@ -134,16 +131,21 @@ const REMEDIES: [(&str, &str); 5] = [
         "another pgBackRest process holds that lock file, on the repository host if the error names one; if it hangs, \
          end it and its peer on the database host",
     ),
-    ("[CryptoError] unable to load info file", PASSPHRASE),
-    ("[FormatError] unable to load info file", PASSPHRASE),
 ];
 
 /// The remedy for an error of pgBackRest that has the same cause wherever it occurs.
-pub fn pgbackrest_remedy(error: &str) -> Option<String> {
+pub fn pgbackrest_remedy(error: &str, ctl: Ctl<'_>) -> Option<String> {
     if let Some((_, remedy)) = REMEDIES.iter().find(|(quote, _)| error.contains(quote)) {
         return Some((*remedy).to_owned());
     }
-    // Reads pgBackRest's error, which has the path only in its text.
+    // Reads pgBackRest's error, which has its kind and the path only in its text.
+    if ["Crypto", "Format"].iter().any(|kind| error.contains(&format!("[{kind}Error] unable to load info file"))) {
+        return Some(format!(
+            "give that host the repo1-cipher-pass and repo1-cipher-type of the others, and reload Tamada there; for a \
+             repository that is not encrypted, run {}; otherwise the repository's info file is damaged",
+            ctl.bare("backups setup")
+        ));
+    }
     let path =
         error.split_once("[13] Permission denied")?.0.rsplit('\'').nth(1).filter(|path| path.starts_with('/'))?;
     // Only an info file shows where the repository begins, and a recursive chown must not reach beyond it.
@@ -156,15 +158,15 @@ pub fn pgbackrest_remedy(error: &str) -> Option<String> {
 }
 
 /// What to do about the failure of a task.
-pub fn failure_hint(tasks: &BackupTasks, task: Task, scope: &str) -> String {
+pub fn failure_hint(tasks: &BackupTasks, task: Task, ctl: Ctl<'_>) -> String {
     // pgBackRest's error for a label that does not follow the latest. Only labels of the same full backup are compared,
     // unless the new backup is a full one too.
     let error = tasks[task].failure().map_or("", |(_, error)| error);
     let was_clock_ahead = error.contains("[106]");
     // The agent's own stop file has to stay.
     let is_withheld = tasks.ownership.as_ref().is_some_and(|own| own.withheld);
-    if let Some(remedy) = pgbackrest_remedy(error).filter(|_| !is_withheld) {
-        return format!("{remedy}; then: tamadactl {}", command(task, scope));
+    if let Some(remedy) = pgbackrest_remedy(error, ctl).filter(|_| !is_withheld) {
+        return format!("{remedy}; then: {}", command(task, ctl));
     }
     let (remedy, next) = match task {
         Task::Diff | Task::Incr if was_clock_ahead => {
@@ -174,7 +176,7 @@ pub fn failure_hint(tasks: &BackupTasks, task: Task, scope: &str) -> String {
         Task::Verify => ("fix the cause, or take a new full backup; then", task),
         Task::Full | Task::Diff | Task::Incr | Task::Expire => ("fix the cause; then", task),
     };
-    format!("{remedy}: tamadactl {}", command(next, scope))
+    format!("{remedy}: {}", command(next, ctl))
 }
 
 pub fn running(tasks: &BackupTasks, task: Task) -> Option<String> {
@@ -184,13 +186,13 @@ pub fn running(tasks: &BackupTasks, task: Task) -> Option<String> {
     Some(one_line(&format!("the {} runs on {}{step}", task.noun(), claim.member)))
 }
 
-/// The arguments of `tamadactl` that run the task.
-pub fn command(task: Task, scope: &str) -> String {
+/// The command that runs the task.
+pub fn command(task: Task, ctl: Ctl<'_>) -> String {
     match task {
-        Task::Full => format!("backup {scope}"),
-        Task::Diff => format!("backup {scope} --type diff"),
-        Task::Incr | Task::Expire => format!("backup {scope} --type incr"),
-        Task::Verify => format!("backups verify {scope}"),
+        Task::Full => ctl.command("backup"),
+        Task::Diff => ctl.command("backup") + " --type diff",
+        Task::Incr | Task::Expire => ctl.command("backup") + " --type incr",
+        Task::Verify => ctl.command("backups verify"),
     }
 }
 
@@ -209,9 +211,9 @@ mod tests {
             (denied("/backup/r/backup/main/backup.info"), "chown -R postgres: '/backup/r/archive' '/backup/r/backup'"),
             (denied("/mnt/backup/lock/main.lock"), "chown postgres: '/mnt/backup/lock/main.lock'"),
         ] {
-            assert!(pgbackrest_remedy(&error).unwrap().ends_with(end), "{error}");
+            assert!(pgbackrest_remedy(&error, Ctl::new("main", None)).unwrap().ends_with(end), "{error}");
         }
-        assert_eq!(pgbackrest_remedy("ERROR: [082]: WAL segment was not archived"), None);
+        assert_eq!(pgbackrest_remedy("ERROR: [082]: WAL segment was not archived", Ctl::new("main", None)), None);
     }
 
     #[test]
@@ -219,7 +221,7 @@ mod tests {
         for (error, command) in [("ERROR: [106]: new backup label", "backup main"), ("ERROR: [082]", "--type diff")] {
             let mut tasks = BackupTasks::default();
             tasks[Task::Diff].last = Some(Outcome { error: Some(error.to_owned()), ..Outcome::default() });
-            assert!(failure_hint(&tasks, Task::Diff, "main").ends_with(command));
+            assert!(failure_hint(&tasks, Task::Diff, Ctl::new("main", None)).ends_with(command));
         }
     }
 }

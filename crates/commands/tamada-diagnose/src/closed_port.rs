@@ -1,13 +1,17 @@
 //! A primary that runs, and whose port no other member can connect to. Its clients may still reach it, so the agents
 //! start no failover.
 
-use tamada_model::{CandidateRule, Cluster, Code, Member, MemberName, shell_word};
+use tamada_model::{CandidateRule, Cluster, Code, Ctl, Member, MemberName, shell_word};
 use tamada_wire::diagnostics::Peer;
 
 use crate::Problem;
 
 /// `links` has each responding member's connections to the others. The caller knows that the leader's PostgreSQL runs.
-pub fn find<'a>(scope: &str, cluster: &Cluster, links: impl Iterator<Item = (&'a str, &'a [Peer])>) -> Option<Problem> {
+pub fn find<'a>(
+    ctl: Ctl<'_>,
+    cluster: &Cluster,
+    links: impl Iterator<Item = (&'a str, &'a [Peer])>,
+) -> Option<Problem> {
     let leader = cluster.leader_name()?;
     let errors = links.filter(|(name, _)| *name != leader.as_str()).filter_map(|(name, peers)| {
         let peer = peers.iter().find(|peer| peer.member == leader.as_str())?;
@@ -27,8 +31,9 @@ pub fn find<'a>(scope: &str, cluster: &Cluster, links: impl Iterator<Item = (&'a
     let candidates = cluster.members.iter().filter(|(name, member)| is_candidate(name, member));
     if let Some((name, member)) = candidates.max_by_key(|(_, member)| position(member)) {
         hint += &format!(
-            ". If clients are cut off too: tamadactl failover {scope} --candidate {}. That loses the commits that {name} \
-             has not received, by now about {} of WAL",
+            ". If clients are cut off too: {} --candidate {}. That loses the commits that {name} has not received, by \
+             now about {} of WAL",
+            ctl.command("failover"),
             shell_word(name.as_str()),
             (cluster.status.optime - position(member)).pretty()
         );

@@ -1,6 +1,6 @@
 //! The next step for a host that does not answer or whose voter has failed, and the commits that a step would discard.
 
-use tamada_model::{Action, Cluster, DataState, HistoryEntry, Loss, Lsn, MemberName, shell_word};
+use tamada_model::{Action, Cluster, Ctl, DataState, HistoryEntry, Loss, Lsn, MemberName, shell_word};
 
 use crate::promotion::time_of;
 use crate::store::Outage;
@@ -13,12 +13,13 @@ const LOST_COMMITS: &str =
 const NOTICE_SECONDS: f64 = 60.0;
 
 /// `keys` is `None` if the DCS cannot be read. With the embedded store a host has a vote, so it needs a successor.
-pub fn lost(name: &str, is_embedded: bool, keys: Option<&Cluster>, is_paused: bool) -> String {
+pub fn lost(name: &str, is_embedded: bool, keys: Option<&Cluster>, is_paused: bool, group: Option<i64>) -> String {
     let step = match keys.filter(|keys| !keys.is_unlocked()) {
         None => format!("follow {NO_PRIMARY}"),
         Some(_) if is_embedded => format!("follow {REPLACE}"),
         Some(keys) => {
-            format!("run: tamadactl member remove {}{}", shell_word(name), keys.caveat(Action::RemoveMember, is_paused))
+            let remove = Ctl::in_group(group, "member remove");
+            format!("run: {remove} {}{}", shell_word(name), keys.caveat(Action::RemoveMember, is_paused))
         }
     };
     let is_witness = is_embedded && keys.is_some_and(|keys| !keys.has_member(&name.into()));
@@ -73,10 +74,10 @@ mod tests {
     fn a_host_with_a_vote_is_replaced_once_there_is_a_leader() {
         let leader = Some(Versioned { value: "a".into(), version: KeyVersion::new("1") });
         let (led, unlocked) = (Cluster { leader, ..Cluster::default() }, Cluster::default());
-        assert!(lost("b", true, Some(&led), false).ends_with(REPLACE));
-        assert!(lost("w", true, Some(&led), false).contains("tamada-witness"));
-        assert!(lost("b", false, Some(&led), false).ends_with("tamadactl member remove b"));
-        assert!(lost("b", true, Some(&unlocked), false).ends_with(NO_PRIMARY));
+        assert!(lost("b", true, Some(&led), false, None).ends_with(REPLACE));
+        assert!(lost("w", true, Some(&led), false, None).contains("tamada-witness"));
+        assert!(lost("b", false, Some(&led), false, None).ends_with("tamadactl member remove b"));
+        assert!(lost("b", true, Some(&unlocked), false, None).ends_with(NO_PRIMARY));
     }
 
     #[test]
@@ -97,7 +98,7 @@ mod tests {
                 roster: Some(Versioned { value: roster, version: version() }),
                 ..Cluster::default()
             };
-            lost(name, false, Some(&keys), false)
+            lost(name, false, Some(&keys), false, None)
         };
         for reason in ["; may have lost what b wrote after 0/7", "; lost 1 transaction, 2 bytes of WAL from 0/7 to 0/9"]
         {

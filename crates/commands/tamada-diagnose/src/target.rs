@@ -6,7 +6,7 @@ use std::time::Duration;
 use tamada_api::client::Client;
 use tamada_config::{CtlSettings, LocalConfig};
 use tamada_dcs::{Dcs, DcsError};
-use tamada_model::{Cluster, CtlConfig, DcsConfig, Lsn, MemberName, Timeline};
+use tamada_model::{Cluster, Ctl, CtlConfig, DcsConfig, Lsn, MemberName, Timeline};
 use tamada_wire::rest::ClusterMode;
 
 use crate::secrets;
@@ -48,6 +48,10 @@ pub struct NamedCluster {
 }
 
 impl NamedCluster {
+    pub fn ctl(&self) -> Ctl<'_> {
+        Ctl::new(&self.scope, self.group)
+    }
+
     pub fn mode(&self) -> ClusterMode {
         ClusterMode::of_config(&self.config_in_force())
     }

@@ -7,16 +7,16 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tamada_api::client::Client;
-use tamada_model::{Cluster, Member, MemberName};
+use tamada_model::{Cluster, Ctl, Member, MemberName};
 use tamada_wire::rest::{MemberStatus, VipStatus};
 
 /// The addresses are advice, so a silent member must not hold up a failover.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-pub fn give_back_hint(scope: &str) -> String {
+pub fn give_back_hint(ctl: Ctl<'_>) -> String {
+    let edit = ctl.command("edit-config");
     format!(
-        "if this is the cluster that clients should reach, stop the other one, and run: tamadactl edit-config {scope} \
-         -s vip_withheld=null"
+        "if this is the cluster that clients should reach, stop the other one, and run: {edit} -s vip_withheld=null"
     )
 }
 
@@ -25,9 +25,9 @@ pub(crate) fn is_withheld(cluster: &Cluster) -> bool {
 }
 
 /// What to do about a leader that is configured with an address, and does not have it.
-pub fn missing_hint(cluster: &Cluster, scope: &str, leader: &str) -> String {
+pub fn missing_hint(cluster: &Cluster, ctl: Ctl<'_>, leader: &str) -> String {
     match is_withheld(cluster) {
-        true => give_back_hint(scope),
+        true => give_back_hint(ctl),
         false => format!("remove the cause on {leader}, or switch over to a member that can take the address"),
     }
 }

@@ -117,8 +117,8 @@ impl Catalog {
     pub fn check_reach(&self, archived: Lsn) -> Result<(), Uncovered> {
         let own = self.own_lineage();
         let backup = self.last_usable_backup().ok_or_else(|| match self.backups.is_empty() {
-            true => Uncovered::NoBackup { stanza: self.stanza.clone() },
-            false => Uncovered::NoBackupOnTimeline(own.timeline()),
+            true => Uncovered::NoBackup { stanza: self.stanza.clone(), group: self.group },
+            false => Uncovered::NoBackupOnTimeline { timeline: own.timeline(), group: self.group },
         })?;
         let end = self.end_after(backup, &own)?.lsn;
         if end < archived {

@@ -1,6 +1,6 @@
 //! Chooses the backup and the timeline for a recovery target, or explains why the target cannot be reached.
 
-use tamada_model::{Lineage, Lsn, RecoveryTarget, RestorePlan, RestoreRequest, SystemId, Timeline, Wall};
+use tamada_model::{Ctl, Lineage, Lsn, RecoveryTarget, RestorePlan, RestoreRequest, SystemId, Timeline, Wall};
 
 use crate::ranges::Stretch;
 use crate::{Backup, Catalog, FormerBackup, HistoryEnd, WalEnd};
@@ -20,13 +20,17 @@ pub enum Uncovered {
     #[error(
         "stanza {stanza} holds backups of system ID {of_stanza}, but the cluster has {of_cluster}. Correct \
          backup.pgbackrest.stanza; after a major upgrade, run `pgbackrest stanza-upgrade` and take a backup. A \
-         cluster that was restored from before an upgrade needs `tamadactl backups stanza --new NAME`"
+         cluster that was restored from before an upgrade needs `{} --new NAME`",
+        Ctl::in_group(*group, "backups stanza")
     )]
-    OtherSystem { stanza: String, of_stanza: SystemId, of_cluster: SystemId },
+    OtherSystem { stanza: String, group: Option<i64>, of_stanza: SystemId, of_cluster: SystemId },
     #[error("the target {} is in the future: it is now {}", target.utc(), now.utc())]
     InTheFuture { target: Wall, now: Wall },
-    #[error("stanza {stanza} has no backup of the current data. Take or await one with `tamadactl backup`")]
-    NoBackup { stanza: String },
+    #[error(
+        "stanza {stanza} has no backup of the current data. Take or await one with `{}`",
+        Ctl::in_group(*group, "backup")
+    )]
+    NoBackup { stanza: String, group: Option<i64> },
     #[error("the repository has no timeline {timeline}; its newest is {newest}")]
     UnknownTimeline { timeline: Timeline, newest: Timeline },
     /// They were written at the same time, and nothing says which is the cluster's.
@@ -36,16 +40,16 @@ pub enum Uncovered {
         .0.iter().map(HistoryEnd::to_string).collect::<Vec<_>>().join("; ")
     )]
     SeveralHistories(Vec<HistoryEnd>),
-    #[error("no backup leads to timeline {0}. {SEE_RANGES}")]
-    NoBackupOnTimeline(Timeline),
+    #[error("no backup leads to timeline {timeline}. {}", see_ranges(*group))]
+    NoBackupOnTimeline { timeline: Timeline, group: Option<i64> },
     /// The archive has the history file or WAL of another timeline with this ID.
     #[error(
         "timeline ID {0} was used twice, and the replay would follow the other timeline's files in the \
          archive. For an earlier state, name its timeline with --target-timeline"
     )]
     IdUsedTwice(Timeline),
-    #[error("the repository has no backup \"{0}\". `tamadactl backups` lists the backups")]
-    UnknownSet(String),
+    #[error("the repository has no backup \"{label}\". `{}` lists the backups", Ctl::in_group(*group, "backups"))]
+    UnknownSet { label: String, group: Option<i64> },
     #[error(
         "the target needs backup {} of PostgreSQL {}, whose data a major upgrade or rollback has \
          replaced. Restore it by hand: {}",
@@ -74,18 +78,18 @@ pub enum Uncovered {
     BeforeFirstBackup { target: RecoveryTarget, backup: Box<Backup> },
     /// The WAL that was written during the backup has expired or was never archived.
     #[error(
-        "the archive lacks WAL that was written during backup {backup}, which began in segment {segment}. \
-         {SEE_RANGES}"
+        "the archive lacks WAL that was written during backup {backup}, which began in segment {segment}. {}",
+        see_ranges(*group)
     )]
-    BackupLacksWal { backup: String, segment: String },
+    BackupLacksWal { backup: String, segment: String, group: Option<i64> },
     /// The backup cannot be restored, or that is unknown. The text is from [`Catalog::restorability`].
     #[error("{0}")]
     Unrestorable(String),
     #[error(
-        "WAL segment {segment} is missing from the archive, between backup {backup} and the target {target}. \
-         {SEE_RANGES}"
+        "WAL segment {segment} is missing from the archive, between backup {backup} and the target {target}. {}",
+        see_ranges(*group)
     )]
-    Gap { target: RecoveryTarget, backup: String, segment: String },
+    Gap { target: RecoveryTarget, backup: String, segment: String, group: Option<i64> },
     /// No backup leads to the end of the archive.
     #[error("WAL segment {segment} is missing from the archive, after backup {backup}")]
     GapAfterLastBackup { backup: String, segment: String },
@@ -120,7 +124,7 @@ impl Catalog {
             return Err(Uncovered::OtherVersion(former.clone()));
         }
         if self.backups.is_empty() {
-            return Err(Uncovered::NoBackup { stanza: self.stanza.clone() });
+            return Err(Uncovered::NoBackup { stanza: self.stanza.clone(), group: self.group });
         }
         let timeline = self.choose_timeline(request)?;
         let lineage = self.lineage(timeline);
@@ -139,7 +143,8 @@ impl Catalog {
         match &end.gap {
             _ if may_reach(end, target) => Ok(coverage),
             Some(segment) => {
-                Err(Uncovered::Gap { target: target.clone(), backup: backup.label.clone(), segment: segment.clone() })
+                let (target, backup) = (target.clone(), backup.label.clone());
+                Err(Uncovered::Gap { target, backup, segment: segment.clone(), group: self.group })
             }
             None => Err(Uncovered::BeyondArchive {
                 coverage: Box::new(coverage),
@@ -154,11 +159,12 @@ impl Catalog {
     /// The newest good backup in the timeline's history, and the end of the archive, if no WAL is missing between them.
     pub fn cover_all_wal(&self, timeline: Timeline) -> Result<(Coverage, Lsn), Uncovered> {
         if self.backups.is_empty() {
-            return Err(Uncovered::NoBackup { stanza: self.stanza.clone() });
+            return Err(Uncovered::NoBackup { stanza: self.stanza.clone(), group: self.group });
         }
         let lineage = self.lineage(timeline);
         let backup = self.backups.iter().rfind(|backup| backup.is_in(&lineage));
-        let backup = self.good_substitute(backup.ok_or(Uncovered::NoBackupOnTimeline(timeline))?, &lineage).clone();
+        let backup = backup.ok_or(Uncovered::NoBackupOnTimeline { timeline, group: self.group })?;
+        let backup = self.good_substitute(backup, &lineage).clone();
         let end = self.end_after(&backup, &lineage)?;
         if let Some(segment) = end.gap {
             return Err(Uncovered::GapAfterLastBackup { backup: backup.label, segment });
@@ -219,6 +225,7 @@ impl Catalog {
         let stretch = stretch.ok_or_else(|| Uncovered::BackupLacksWal {
             backup: backup.label.clone(),
             segment: lineage.segment_name(self.segment_size, backup.start_lsn),
+            group: self.group,
         })?;
         self.restorability(backup).problem().map_or(Ok(stretch.end), |why| Err(Uncovered::Unrestorable(why)))
     }
@@ -241,9 +248,12 @@ impl Catalog {
 
     pub fn check_system(&self, cluster: Option<SystemId>) -> Result<(), Uncovered> {
         match cluster.filter(|cluster| *cluster != self.system_id) {
-            Some(of_cluster) => {
-                Err(Uncovered::OtherSystem { stanza: self.stanza.clone(), of_stanza: self.system_id, of_cluster })
-            }
+            Some(of_cluster) => Err(Uncovered::OtherSystem {
+                stanza: self.stanza.clone(),
+                group: self.group,
+                of_stanza: self.system_id,
+                of_cluster,
+            }),
             None => Ok(()),
         }
     }
@@ -268,7 +278,7 @@ impl Catalog {
         lineage: &Lineage,
     ) -> Result<&Backup, Uncovered> {
         let backup = self.backups.iter().find(|backup| backup.label == label);
-        let backup = backup.ok_or_else(|| Uncovered::UnknownSet(label.to_owned()))?;
+        let backup = backup.ok_or_else(|| Uncovered::UnknownSet { label: label.to_owned(), group: self.group })?;
         if !may_precede(backup, target) {
             return Err(Uncovered::SetTooLate { target: target.clone(), backup: Box::new(backup.clone()) });
         }
@@ -288,7 +298,7 @@ impl Catalog {
         stretches: &[Stretch],
     ) -> Result<&Backup, Uncovered> {
         let candidates = || self.backups.iter().filter(|backup| backup.is_in(lineage));
-        let first = candidates().next().ok_or(Uncovered::NoBackupOnTimeline(timeline))?;
+        let first = candidates().next().ok_or(Uncovered::NoBackupOnTimeline { timeline, group: self.group })?;
         match target {
             RecoveryTarget::Time(_) | RecoveryTarget::Lsn(_) => {
                 let newest = candidates().rfind(|backup| may_precede(backup, target));
@@ -357,7 +367,9 @@ fn caveat(target: &RecoveryTarget, backup: &Backup, end: &WalEnd) -> Option<Stri
     }
 }
 
-const SEE_RANGES: &str = "`tamadactl backups` shows what can be restored";
+fn see_ranges(group: Option<i64>) -> String {
+    format!("`{}` shows what can be restored", Ctl::in_group(group, "backups"))
+}
 
 /// The earliest target of the same kind that the backup allows.
 fn earliest(backup: &Backup, target: &RecoveryTarget) -> RecoveryTarget {

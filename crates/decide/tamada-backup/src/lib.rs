@@ -13,7 +13,7 @@ mod tests;
 use serde::{Deserialize, Serialize};
 use tamada_model::formats::or_absent;
 use tamada_model::formats::spellings::lsn_text;
-use tamada_model::{Lsn, SegmentSize, SystemId, Timeline, Wall};
+use tamada_model::{Ctl, Lsn, SegmentSize, SystemId, Timeline, Wall};
 
 pub use check::{Cure, Foreign, RepositoryCheck};
 pub use coverage::{Coverage, Uncovered};
@@ -27,6 +27,8 @@ pub use retention::backups_to_keep;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Catalog {
     pub stanza: String,
+    /// The Citus group, for the commands in errors. It is not sent.
+    pub group: Option<i64>,
     /// The number of the repository.
     pub repo: u32,
     pub system_id: SystemId,
@@ -64,10 +66,11 @@ pub enum CatalogDepth {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum CatalogError {
     #[error(
-        "no pgBackRest stanza is configured: run `tamadactl backups setup --repo DIR`, or set \
-         backup.pgbackrest.stanza for a pgbackrest.conf of your own"
+        "no pgBackRest stanza is configured: run `{} --repo DIR`, or set backup.pgbackrest.stanza for a \
+         pgbackrest.conf of your own",
+        Ctl::in_group(*group, "backups setup")
     )]
-    NotConfigured,
+    NotConfigured { group: Option<i64> },
     /// The text quotes pgBackRest.
     #[error("cannot read the pgBackRest repository: {0}")]
     Unreadable(String),

@@ -42,6 +42,7 @@ fn catalog(backups: Vec<Backup>, branches: Vec<Branch>, wal: Vec<WalRun>) -> Cat
     let system_id = SystemId::parse("7000000001").unwrap();
     Catalog {
         stanza: "main".into(),
+        group: None,
         repo: 1,
         system_id,
         segment_size: SegmentSize::DEFAULT,

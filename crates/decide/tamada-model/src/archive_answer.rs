@@ -28,11 +28,11 @@ pub struct ArchivedCommits {
 
 impl ArchivedCommits {
     /// The command that restores all of them.
-    pub fn recovery(&self, scope: &str, member: &MemberName) -> String {
-        let command = format!("tamadactl pitr {scope} --member {member} --target-timeline {}", self.timeline);
+    pub fn recovery(&self, ctl: crate::Ctl<'_>, member: &MemberName) -> String {
+        let command = format!("{} --member {member} --target-timeline {}", ctl.command("pitr"), self.timeline);
         match self.last {
             Some(last) => format!("{command} --target-lsn {last}"),
-            None => format!("{command} --target-lsn LSN (the \"To LSN\" of `tamadactl backups {scope}`)"),
+            None => format!("{command} --target-lsn LSN (the \"To LSN\" of `{}`)", ctl.command("backups")),
         }
     }
 }

@@ -260,8 +260,13 @@ impl<'a> CandidateRule<'a> {
 
 impl Obstacle {
     /// What an operator can do about [`Obstacle::LacksSlots`].
-    pub const SLOTS_HINT: &'static str = "wait for the copy (tamadactl doctor shows it), name a candidate that has it, or \
-        give up the slot with: tamadactl failover --candidate NAME";
+    pub fn slots_hint(group: Option<i64>) -> String {
+        format!(
+            "wait for the copy (tamadactl doctor shows it), name a candidate that has it, or give up the slot with: {} \
+             --candidate NAME",
+            crate::Ctl::in_group(group, "failover")
+        )
+    }
 
     /// Whether this member rules out a switchover that names no candidate. The leader race does not compare slots, so
     /// the member could win it.

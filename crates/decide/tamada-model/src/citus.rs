@@ -1,11 +1,7 @@
 //! A member's place in a Citus formation, and the rows of `pg_dist_node`.
 
-mod hints;
-
 use std::fmt;
 use std::time::Duration;
-
-pub use hints::with_group_option;
 
 /// The number of a Citus group. Each group is a cluster with its own keys and leader.
 pub type Group = u32;

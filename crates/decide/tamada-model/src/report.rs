@@ -11,6 +11,8 @@ use crate::{Cluster, Live, Mono, PostgresFacts, Probe, Process, Role, ScheduledR
 pub struct Report {
     pub name: crate::MemberName,
     pub scope: String,
+    /// The Citus group, for the commands in hints.
+    pub group: Option<i64>,
     /// The state to show: the probed one, a job's own, or an inferred `crashed`.
     pub state: State,
     /// What makes no progress, if the member is stalled.
@@ -113,6 +115,10 @@ impl GuardStatus {
 }
 
 impl Report {
+    pub fn ctl(&self) -> crate::Ctl<'_> {
+        crate::Ctl::new(&self.scope, self.group)
+    }
+
     /// Takes in a probe that is newer than the last HA cycle, including its state. Otherwise a standby whose cycle
     /// waits for the DCS would still report `starting`, and a candidate would ignore its WAL position.
     ///

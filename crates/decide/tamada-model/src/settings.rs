@@ -15,6 +15,8 @@ pub const DYNAMIC_FILE: &str = "patroni.dynamic.json";
 pub struct Me {
     pub name: MemberName,
     pub scope: String,
+    /// The Citus group, for the commands in hints.
+    pub group: Option<i64>,
     /// As configured, unfiltered.
     pub tags: Tags,
     pub site: Option<Site>,
@@ -29,6 +31,12 @@ pub struct Me {
     pub has_backups: bool,
     /// The agent runs a voter of the embedded store, which its exit would stop.
     pub is_voter: bool,
+}
+
+impl Me {
+    pub fn ctl(&self) -> crate::Ctl<'_> {
+        crate::Ctl::new(&self.scope, self.group)
+    }
 }
 
 /// The settings that decisions depend on, from the dynamic and the local configuration.
@@ -270,6 +278,8 @@ pub struct PgBackRestConfig {
     pub repo: Option<u32>,
     /// Set if the agent writes the file `config`; otherwise that is the operator's.
     pub managed: Option<Box<crate::ManagedRepository>>,
+    /// The Citus group, for the commands in hints.
+    pub group: Option<i64>,
 }
 
 impl PgBackRestConfig {
@@ -280,6 +290,11 @@ impl PgBackRestConfig {
 }
 
 impl PostgresConfig {
+    /// The Citus group, for the commands in hints.
+    pub fn group(&self) -> Option<i64> {
+        self.citus.as_ref().map(|citus| citus.group.into())
+    }
+
     /// Whether a replica method needs no running member. `no_master` is the name of `no_leader` before Patroni 4.
     pub fn works_without_leader(&self, method: &str) -> bool {
         let section = self.methods.get(method).filter(|_| method != "basebackup");
@@ -398,8 +413,6 @@ pub struct LogConfig {
     pub loggers: BTreeMap<String, LogLevel>,
     pub deduplicate_heartbeat_logs: bool,
     pub max_queue_size: usize,
-    /// For the commands in hints.
-    pub citus_group: Option<i64>,
 }
 
 impl Default for LogConfig {
@@ -418,7 +431,6 @@ impl Default for LogConfig {
             loggers: BTreeMap::new(),
             deduplicate_heartbeat_logs: false,
             max_queue_size: 1000,
-            citus_group: None,
         }
     }
 }

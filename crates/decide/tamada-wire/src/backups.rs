@@ -87,6 +87,7 @@ pub fn catalog_json(catalog: &Catalog) -> Value {
 pub fn parse_catalog(value: &Value) -> Option<Catalog> {
     Some(Catalog {
         stanza: read(&value["stanza"])?,
+        group: None,
         repo: read(&value["repo"])?,
         system_id: read(&value["system_id"])?,
         segment_size: SegmentSize::new(value["wal_segment_size"].as_u64()?)?,

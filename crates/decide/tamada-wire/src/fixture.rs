@@ -107,6 +107,7 @@ fn report(name: &str, role: Role, facts: PostgresFacts) -> Report {
     Report {
         name: name.into(),
         scope: "main".into(),
+        group: None,
         state: State::Running,
         stall: None,
         role,

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
-use tamada_model::{Document, Lineage, Lsn, Timeline, WalPoint, Wall};
+use tamada_model::{Ctl, Document, Lineage, Lsn, Timeline, WalPoint, Wall};
 
 use crate::events::one_line;
 
@@ -55,8 +55,8 @@ impl Ownership {
     }
 
     /// The ways out of a conflict.
-    pub fn remedy(&self, scope: &str) -> String {
-        let command = format!("tamadactl backups stanza {scope}");
+    pub fn remedy(&self, ctl: Ctl<'_>) -> String {
+        let command = ctl.command("backups stanza");
         let copy = format!("if this cluster is a drill or a copy: {command} --copy");
         match self.rival.as_ref().is_some_and(|rival| rival.is_successor) {
             true => format!("to get backups again, in a stanza of its own: {command} --new NAME"),

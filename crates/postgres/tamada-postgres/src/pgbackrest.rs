@@ -134,7 +134,7 @@ impl PgBackRest {
 
     /// Reads the repository. Calls take turns, so that many requests cannot start many processes.
     pub async fn catalog(&self, depth: CatalogDepth) -> Result<Catalog, CatalogError> {
-        let repository = self.repository().map_err(|_| CatalogError::NotConfigured)?;
+        let repository = self.repository().map_err(|_| self.not_configured())?;
         let lock = match depth {
             CatalogDepth::BackupsOnly => &self.turns.listing_backups,
             CatalogDepth::WithArchive | CatalogDepth::AllRepositories => &self.turns.reading_archive,
@@ -247,7 +247,11 @@ impl PgBackRest {
     pub(crate) fn tool(&self) -> Result<PgBackRestConfig, PgError> {
         let configured = self.config.get().pgbackrest.clone();
         let configured = configured.map(|config| PgBackRestConfig { repo: self.repo.or(config.repo), ..config });
-        configured.ok_or_else(|| PgError::Misconfigured(CatalogError::NotConfigured.to_string()))
+        configured.ok_or_else(|| PgError::Misconfigured(self.not_configured().to_string()))
+    }
+
+    fn not_configured(&self) -> CatalogError {
+        CatalogError::NotConfigured { group: self.config.get().group() }
     }
 
     fn repository(&self) -> Result<Repository, PgError> {
@@ -264,7 +268,8 @@ impl PgBackRest {
 
     /// The later commands use the repository that was read.
     async fn read_stanza(&self, repository: &mut Repository) -> Result<info::Stanza, PgError> {
-        let mut stanza = info::parse(&repository.json(&["info"]).await?, &repository.config.stanza)?;
+        let mut stanza =
+            info::parse(&repository.json(&["info"]).await?, &repository.config.stanza, repository.config.group)?;
         repository.config.repo = Some(stanza.catalog.repo);
         // Only a backup shows the size of the archived segments.
         if let Some(size) = self
@@ -406,7 +411,7 @@ impl Repository {
         Err(PgError::Exited {
             tool: format!("pgbackrest {verb}"),
             code: output.code.to_string(),
-            detail: one_line(if output.stderr.is_empty() { &output.stdout } else { &output.stderr }),
+            detail: one_line(if output.stderr.is_empty() { &output.stdout } else { &output.stderr }, self.config.group),
         })
     }
 
@@ -426,7 +431,7 @@ impl Repository {
             return Ok(false);
         }
         let listing = self.run(&["info", trial::IO_TIMEOUT, "--output=json", "--repo1-cipher-type=none"]).await?;
-        Ok(serde_json::from_str(&listing).is_ok_and(|listing| info::parse(&listing, &self.config.stanza).is_ok()))
+        Ok(serde_json::from_str(&listing).is_ok_and(|listing| info::parse(&listing, &self.config.stanza, None).is_ok()))
     }
 
     /// Whether the stanza exists, and does not fit the configuration's passphrase, or its lack of one.
@@ -461,8 +466,8 @@ fn without_early_warnings(mut output: &str) -> &str {
 }
 
 /// A message of pgBackRest on one line, with secrets masked.
-pub(crate) fn one_line(text: &str) -> String {
-    let summary = s3_error::summary(text);
+pub(crate) fn one_line(text: &str, group: Option<i64>) -> String {
+    let summary = s3_error::summary(text, group);
     let text = summary.as_deref().unwrap_or(text);
     pasteable::mask(&text.split_whitespace().collect::<Vec<_>>().join(" "))
 }

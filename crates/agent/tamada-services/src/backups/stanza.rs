@@ -13,7 +13,7 @@ use std::time::Duration;
 use serde_json::json;
 use tamada_config::Layers;
 use tamada_dcs::{AuxiliaryKey, Change, Dcs};
-use tamada_model::{Cluster, Lsn, MemberName, Mono, Report, State, SystemId, Timeline, Versioned};
+use tamada_model::{Cluster, Ctl, Lsn, MemberName, Mono, Report, State, SystemId, Timeline, Versioned};
 use tamada_os::clock;
 use tamada_os::clock::Deadline;
 use tamada_postgres::{PgError, Postgres, RecordReader};
@@ -264,7 +264,7 @@ impl StanzaKeeper {
             self.postgres.pgbackrest().withhold_stanza(Some(true)).await?;
         }
         self.store(next.clone(), layers).await?;
-        log_change(&before, &next, &report.scope, duty.inputs.is_none());
+        log_change(&before, &next, report.ctl(), duty.inputs.is_none());
         let record = record(&next, &others, layers, history.or_else(|| published.as_ref()?.history.clone()), report);
         let is_current = published.is_some_and(|old| ClusterRecord { written_at: record.written_at, ..old } == record);
         let mut written = Ok(());
@@ -428,11 +428,11 @@ fn record(
     }
 }
 
-fn log_change(before: &Ownership, after: &Ownership, scope: &str, is_first_check: bool) {
+fn log_change(before: &Ownership, after: &Ownership, ctl: Ctl<'_>, is_first_check: bool) {
     match after.conflict() {
         Some(conflict) if before.rival.is_none() || is_first_check => {
             tracing::error!("{conflict}");
-            tracing::info!("Hint: {}", after.remedy(scope));
+            tracing::info!("Hint: {}", after.remedy(ctl));
         }
         None if before.withheld && !after.withheld => {
             tracing::info!("this cluster owns the stanza now; archiving begins")

@@ -45,7 +45,7 @@ impl Collector {
         if request.secrets.is_some() && secrets.entries().next().is_none() {
             return Err(Refusal::OtherKey);
         }
-        let group = checked.postgres.citus.as_ref().map(|citus| citus.group.into());
+        let group = checked.postgres.group();
         let dynamic = request.configuration.as_ref().unwrap_or(dynamic);
         let dynamic = backup_repository::set_up(dynamic, &checked.postgres.scope, group, url.as_ref());
         let proposed = check_running(&local.with_secrets(secrets), &dynamic, &checked.start_values);

@@ -47,7 +47,7 @@ impl Consoles {
             | Inquiry::Settings
             | Inquiry::Equivalence => REUSE,
         };
-        self.last.get(reuse, Box::pin(crate::pgbouncer::diagnose(&self.pgbouncers))).await
+        self.last.get(reuse, Box::pin(crate::pgbouncer::diagnose(&self.pgbouncers, report.ctl()))).await
     }
 }
 

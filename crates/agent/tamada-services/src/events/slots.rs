@@ -41,7 +41,8 @@ impl Service for Gaps {
                 let text = format!(
                     "the physical slot {slot} has lost its WAL and was created again, so its consumer has a gap. Hint: \
                      give the consumer that WAL from the archive, or a new base backup; if the slot is not needed: \
-                     tamadactl edit-config -s slots.{slot}=null"
+                     {} -s slots.{slot}=null",
+                    report.ctl().bare("edit-config")
                 );
                 record(shared, Kind::SlotRecreated, &slot, text, Vec::new());
             }

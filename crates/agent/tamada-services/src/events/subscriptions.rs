@@ -121,8 +121,8 @@ impl Keeper {
             .map_err(|error| format!("cannot set synchronous_commit on a subscription: {}", error.without_names()))?;
         let text = format!(
             "the subscription {name} in the database {database} now has synchronous_commit = on, so that it confirms no \
-             rows that a failover can lose. Hint: to keep your own values: tamadactl edit-config -s \
-             synchronous_subscriptions=false"
+             rows that a failover can lose. Hint: to keep your own values: {} -s synchronous_subscriptions=false",
+            report.ctl().bare("edit-config")
         );
         let list = self.shared.list.borrow().clone();
         let input = detect::Input { report, list: &list, rank: None, now: clock::now() };

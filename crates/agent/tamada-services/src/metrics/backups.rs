@@ -29,7 +29,7 @@ impl Repository {
     fn of(listing: &Result<Catalog, CatalogError>) -> Self {
         match listing {
             Ok(catalog) => Self::Read { last_backup: catalog.own_backups().next_back().map(|backup| backup.stop) },
-            Err(CatalogError::NotConfigured) => Self::NotConfigured,
+            Err(CatalogError::NotConfigured { .. }) => Self::NotConfigured,
             Err(CatalogError::Unreadable(_)) => Self::Unreadable,
         }
     }

@@ -12,7 +12,7 @@ use tamada_config::{VipConfig, VipRole, dynamic};
 use tamada_core::Event;
 use tamada_dcs::key::{self, Key as _};
 use tamada_model::outage::{Outage, Sign};
-use tamada_model::{Cluster, Mono, Report, VirtualIp};
+use tamada_model::{Cluster, Ctl, Mono, Report, VirtualIp};
 use tamada_process::disk::{self, ThreadLimit};
 use tamada_process::runner::AbortOnDrop;
 use tamada_vip::other_holders;
@@ -77,7 +77,7 @@ impl Gate {
     /// Whether this member may take the addresses that it wants. One that it has stays in any case.
     pub fn admits(&mut self, want: Want, config: &VipConfig, report: &Report, now: Mono) -> bool {
         let is_held = want == Want::OfPrimary { is_held: true };
-        self.log(config.withheld.as_deref().filter(|_| want == Want::OfPrimary { is_held: false }), &report.scope);
+        self.log(config.withheld.as_deref().filter(|_| want == Want::OfPrimary { is_held: false }), report.ctl());
         let Some(age) = self.age.get() else { return is_held };
         let outage = self.outage.get_or_insert_with(|| Outage::new(*age, report.ttl, now));
         let check = self.check.take().filter(|check| check.want == want);
@@ -94,11 +94,11 @@ impl Gate {
         has_passed
     }
 
-    fn log(&mut self, withheld: Option<&str>, scope: &str) {
+    fn log(&mut self, withheld: Option<&str>, ctl: Ctl<'_>) {
         let has_logged = std::mem::replace(&mut self.has_logged, withheld.is_some());
         if let Some(why) = withheld.filter(|_| !has_logged) {
             tracing::error!("this cluster withholds its virtual IPs, because {why}");
-            tracing::info!("Hint: {}", tamada_diagnose::vip::give_back_hint(scope));
+            tracing::info!("Hint: {}", tamada_diagnose::vip::give_back_hint(ctl));
         }
     }
 

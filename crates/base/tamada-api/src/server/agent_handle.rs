@@ -54,7 +54,7 @@ pub trait AgentHandle: Clone + Send + Sync + 'static {
 
     /// Reads the pgBackRest repository, which takes up to a minute.
     fn backups(&self, _depth: CatalogDepth) -> CatalogFuture {
-        Box::pin(std::future::ready(Err(CatalogError::NotConfigured)))
+        Box::pin(std::future::ready(Err(CatalogError::NotConfigured { group: None })))
     }
 
     /// Checks that this member can carry out the plan. `primary` is the address of the cluster's primary, if one runs.

@@ -1,7 +1,7 @@
 //! What the REST API shows of a Citus formation.
 
 use tamada_model::Diagnosis;
-use tamada_model::citus::{Group, with_group_option};
+use tamada_model::citus::Group;
 use tamada_wire::diagnostics::Problem;
 
 pub struct CitusView {
@@ -18,7 +18,6 @@ impl CitusView {
         for Problem { message, hint, .. } in self.problems {
             super::why::add_problem(&mut diagnosis, &message, &hint);
         }
-        diagnosis.hint = diagnosis.hint.map(|hint| with_group_option(&hint, Some(self.group.into())).into_owned());
         diagnosis
     }
 }

@@ -343,13 +343,14 @@ fn reasons(
     cluster: &Cluster,
     responses: &BTreeMap<MemberName, PeerResponse>,
 ) -> Vec<String> {
-    reasons_under(&leaders_rule(request.kind(), report, cluster), request, responses)
+    reasons_under(&leaders_rule(request.kind(), report, cluster), request, responses, report.group)
 }
 
 fn reasons_under(
     rule: &CandidateRule<'_>,
     request: &FailoverRequest,
     responses: &BTreeMap<MemberName, PeerResponse>,
+    group: Option<i64>,
 ) -> Vec<String> {
     let rule = CandidateRule { listed_in: rule.listed_in.filter(|_| !joins_sync(request, rule.cluster)), ..*rule };
     let obstacles = requested_members(request, rule.cluster);
@@ -372,7 +373,7 @@ fn reasons_under(
             None => {}
         }
     }
-    lines.extend(is_blocked.then(|| format!("Hint: {}", Obstacle::SLOTS_HINT)));
+    lines.extend(is_blocked.then(|| format!("Hint: {}", Obstacle::slots_hint(group))));
     lines.extend((is_unlisted && !is_blocked).then(|| SYNCHRONOUS_HINT.to_owned()));
     lines
 }
@@ -383,7 +384,7 @@ fn unlisted(request: &FailoverRequest, report: &Report, cluster: &Cluster) -> Ve
     let Some(sync) = cluster.trusted_sync().ok().filter(|_| report.is_synchronous_mode && names_leader) else {
         return Vec::new();
     };
-    reasons_under(&CandidateRule::among(cluster, Some(sync)), request, &BTreeMap::new())
+    reasons_under(&CandidateRule::among(cluster, Some(sync)), request, &BTreeMap::new(), report.group)
 }
 
 /// A request that is in the failover key and has no outcome yet.
@@ -657,7 +658,7 @@ mod tests {
         let rule = CandidateRule { leader: request.leader.as_ref(), ..rule };
         let status = tamada_model::PeerStatus { in_recovery: true, ..Default::default() };
         let responses = [("b".into(), PeerResponse::Answered(Box::new(status))), ("c".into(), PeerResponse::Starting)];
-        let lines = reasons_under(&rule, &request, &responses.into());
+        let lines = reasons_under(&rule, &request, &responses.into(), None);
         assert!(lines[0].starts_with("b would not get enough quorum votes: 2 standbys"), "{lines:?}");
     }
 

@@ -37,11 +37,11 @@ fn with_unapplied_configuration(report: &Report) -> Diagnosis {
             if items == [Unverified::ITEM] {
                 return Unverified::HINT.to_owned();
             }
-            let (scope, name) = (&report.scope, &report.name);
-            let correct = format!("correct the configuration: tamadactl show-config {scope} --effective {name}");
+            let [show, restart] = ["show-config", "restart"].map(|verb| report.ctl().command(verb));
+            let correct = format!("correct the configuration: {show} --effective {}", report.name);
             match report.postgres.iter().all(|facts| facts.pending_restart.is_empty()) {
                 true => correct,
-                false => format!("if the pending restart (tamadactl restart {scope} --rolling) is no cure, {correct}"),
+                false => format!("if the pending restart ({restart} --rolling) is no cure, {correct}"),
             }
         });
     }

@@ -44,7 +44,7 @@ impl AgentHandle for FakeAgent {
     }
 
     fn backups(&self, _: CatalogDepth) -> CatalogFuture {
-        Box::pin(std::future::ready(self.catalog.get().cloned().ok_or(CatalogError::NotConfigured)))
+        Box::pin(std::future::ready(self.catalog.get().cloned().ok_or(CatalogError::NotConfigured { group: None })))
     }
 
     fn now(&self) -> Now {

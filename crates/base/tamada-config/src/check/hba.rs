@@ -1,6 +1,6 @@
 //! Detects edits that discard the members' `pg_hba` rules by accident. A list always replaces another one whole.
 
-use tamada_model::Document;
+use tamada_model::{Ctl, Document};
 
 use super::member::is_joining;
 use super::required::error_at;
@@ -32,10 +32,12 @@ fn has_shared_rules(file: &Document, bootstrap_dcs: &Document) -> bool {
 /// Refuses a list that only adds clients, and would replace the shared rules.
 pub fn partial_list(local: &LocalConfig, bootstrap_dcs: &Document) -> Option<ValidationError> {
     let may_admit_members = mentions(local.document(), &["replication", "include", "@"])?;
-    let problem = "replaces all of the cluster's rules and has none for replication, so it would lock the members out; \
-                   remove it, and use `tamadactl hba add`";
-    (has_shared_rules(local.document(), bootstrap_dcs) && !may_admit_members)
-        .then(|| error_at(local, LIST, problem.to_owned()))
+    let problem = format!(
+        "replaces all of the cluster's rules and has none for replication, so it would lock the members out; remove \
+         it, and use `{}`",
+        Ctl::in_group(super::citus_group(local), "hba add")
+    );
+    (has_shared_rules(local.document(), bootstrap_dcs) && !may_admit_members).then(|| error_at(local, LIST, problem))
 }
 
 /// The warning for a change of `/config` after which no rule follows the membership.
@@ -81,7 +83,7 @@ mod tests {
     #[test]
     fn a_change_that_drops_the_rule_for_the_members_gets_a_warning() {
         let list = |rules: &[&str]| json!({"postgresql": {"pg_hba": rules}}).as_object().cloned().unwrap();
-        let warnings = |before, after| review_change(&list(&[before]), &after, "etcd3").warnings.concat();
+        let warnings = |before, after| review_change(&list(&[before]), &after, "etcd3", None).warnings.concat();
         assert!(warnings(SHARED, Default::default()).contains("will refuse new members"));
         assert!(warnings(SHARED, list(&[CLIENT])).contains("locks the members out"));
         assert_eq!([warnings(SHARED, list(&[CLIENT, SHARED])), warnings(CLIENT, Default::default())], ["", ""]);

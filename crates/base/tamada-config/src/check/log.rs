@@ -24,7 +24,6 @@ pub fn log(effective: &Document, warnings: &mut Vec<String>) -> LogConfig {
         loggers: loggers(effective, warnings),
         deduplicate_heartbeat_logs: row!("log.deduplicate_heartbeat_logs").flag(effective),
         max_queue_size: row!("log.max_queue_size").integer(effective),
-        citus_group: super::citus::citus(effective).map(|citus| citus.group.into()),
     }
 }
 

@@ -15,6 +15,7 @@ pub fn local_member(effective: &Document, restapi: &RestApiConfig, postgres: &Po
     Me {
         name: MemberName::new(text(effective, key!("name")).unwrap_or_default()),
         scope: postgres.scope.clone(),
+        group: postgres.group(),
         tags: Tags(section(effective, key!("tags")).cloned().unwrap_or_default()),
         site: text(effective, key!("site")).and_then(Site::new),
         conn_url: conn_url(host, *port),

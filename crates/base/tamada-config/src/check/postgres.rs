@@ -111,6 +111,7 @@ fn pgbackrest(effective: &Document) -> Option<PgBackRestConfig> {
         config: file(effective, key!("backup.pgbackrest.config")).map(|path| absolute(&path)),
         repo: integer(effective, key!("backup.pgbackrest.repo"), None).and_then(|repo| repo.try_into().ok()),
         managed: None,
+        group: integer(effective, key!("citus.group"), None),
     })
 }
 

@@ -4,7 +4,7 @@ use serde_json::Value;
 use tamada_model::Document;
 use tamada_model::document::{boolean, scalar_text, truthy};
 
-use super::{DYNAMIC_ONLY, Hint, IneffectiveKey, MAX_WARNINGS, Problem, finding};
+use super::{Hint, IneffectiveKey, MAX_WARNINGS, Problem, dynamic_only, finding};
 use crate::check::standby_slots_obstacle;
 use crate::nearest::nearest;
 use crate::path::{at, flag, section, text};
@@ -87,11 +87,11 @@ fn overridden(document: &Document) -> Vec<IneffectiveKey> {
 /// PostgreSQL parameters that a member may not set for itself.
 fn shared_parameters(local: &Document) -> impl Iterator<Item = IneffectiveKey> {
     let names = section(local, key!("postgresql.parameters")).into_iter().flat_map(Document::keys);
-    names.filter_map(|name| {
+    names.filter_map(move |name| {
         let problem = match controlled::find(name)?.name {
             "listen_addresses" | "port" => "is ignored: postgresql.listen sets it",
             "cluster_name" => "is ignored: scope sets it",
-            _ => DYNAMIC_ONLY,
+            _ => &dynamic_only(local),
         };
         Some(finding(format!("postgresql.parameters.{name}"), problem))
     })

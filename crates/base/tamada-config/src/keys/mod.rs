@@ -10,7 +10,7 @@ use std::fmt;
 
 use serde_json::Value;
 use tamada_model::document::{boolean, same, scalar_text};
-use tamada_model::{Document, units};
+use tamada_model::{Ctl, Document, units};
 
 use crate::error::{Location, ValidationError};
 use crate::last_valid::LAST_VALID;
@@ -204,7 +204,10 @@ impl Search<'_> {
     fn known(&mut self, row: &Row, path: String, value: &Value) {
         match (row.kind, value) {
             (_, Value::Null) => {}
-            _ if !self.belongs_here(row) => self.report(path, wrong_layer(row)),
+            _ if !self.belongs_here(row) && row.layer == Layer::Dynamic => self.report(path, dynamic_only(self.root)),
+            _ if !self.belongs_here(row) => {
+                self.report(path, "is ignored here: it belongs to each member's local configuration")
+            }
             // Generated files spell out the defaults, which must not cause warnings.
             _ if row.takes_effect == TakesEffect::Never && scalar_text(value) == row.default_text() => {}
             _ if row.takes_effect == TakesEffect::Never => self.report(path, "has no effect in Tamada, ignored"),
@@ -325,12 +328,10 @@ fn is_pod_variable(key: &str) -> bool {
 
 const PARAMETER_HINT: &str = "; a PostgreSQL parameter belongs under postgresql.parameters (edit-config -p)";
 
-const DYNAMIC_ONLY: &str = "is ignored here: it belongs to the dynamic configuration; set it with tamadactl \
-                            edit-config, or under bootstrap.dcs for a new cluster";
-
-fn wrong_layer(row: &Row) -> &'static str {
-    match row.layer {
-        Layer::Dynamic => DYNAMIC_ONLY,
-        Layer::Local | Layer::Both => "is ignored here: it belongs to each member's local configuration",
-    }
+fn dynamic_only(local: &Document) -> String {
+    format!(
+        "is ignored here: it belongs to the dynamic configuration; set it with {}, or under bootstrap.dcs for a new \
+         cluster",
+        Ctl::in_group(crate::path::integer(local, key!("citus.group"), None), "edit-config")
+    )
 }

@@ -2,7 +2,7 @@
 //! a standby that finds no leader under another prefix, or has no source to follow, promotes itself beside the primary.
 
 use serde_json::Value;
-use tamada_model::Document;
+use tamada_model::{Ctl, Document};
 
 use super::{Hint, IneffectiveKey, Problem, find};
 use crate::accept::check_value;
@@ -30,7 +30,7 @@ pub fn errors(local: &LocalConfig) -> Vec<ValidationError> {
     let (file, initial) = (local.document(), crate::check::bootstrap_dcs(local.document()));
     let mut problems = unknown(file, Layer::Local, &PREFIX);
     if section(file, STANDBY_CLUSTER).is_some_and(|it| !it.is_empty()) && at(&initial, STANDBY_CLUSTER).is_none() {
-        problems.push((STANDBY_CLUSTER.to_owned(), super::DYNAMIC_ONLY.to_owned()));
+        problems.push((STANDBY_CLUSTER.to_owned(), super::dynamic_only(file)));
     }
     let misspelt = unknown(&initial, Layer::Dynamic, &[&[STANDBY_CLUSTER][..], &SOURCE].concat());
     let unusable = invalid(&initial, &SOURCE).map(|(path, problem)| (path.to_owned(), problem));
@@ -48,13 +48,14 @@ pub fn errors(local: &LocalConfig) -> Vec<ValidationError> {
 
 /// Why a starting agent cannot tell from `/config` which server the cluster follows. It can if the last valid value is
 /// recorded there, or is in `cached`.
-pub fn unusable_source(stored: &Document, cached: &Document) -> Option<String> {
+pub fn unusable_source(stored: &Document, cached: &Document, group: Option<i64>) -> Option<String> {
     let is_known = |path: &str| stored.get(LAST_VALID).and_then(|it| it.get(path)).or(at(cached, path)).is_some();
     let paths = [&[STANDBY_CLUSTER][..], &SOURCE].concat();
     let (path, problem) = invalid(stored, &paths).find(|(path, _)| !is_known(path))?;
     Some(format!(
         "dynamic configuration: {path} {problem}; ignoring it could promote a standby cluster\n\
-         Hint: correct it with `tamadactl edit-config`."
+         Hint: correct it with `{}`.",
+        Ctl::in_group(group, "edit-config")
     ))
 }
 

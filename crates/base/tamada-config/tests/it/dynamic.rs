@@ -21,7 +21,7 @@ fn no_invalid_value_keeps_a_pause_from_applying() {
 fn the_last_valid_value_stays_in_force_for_a_reader_without_memory() {
     let before = document("{ttl: 40, synchronous_mode: quorum, standby_cluster: {host: h}, loop_wait: 5}");
     let after = document("{ttl: 30s, synchronous_mode: qorum, standby_cluster: h, loop_wait: 3, pause: maybe}");
-    let change = review_change(&before, &after, "etcd3");
+    let change = review_change(&before, &after, "etcd3", None);
     assert_eq!(change.to_store["ttl"], "30s", "what the operator wrote is kept");
     assert_eq!(change.warnings.len(), 4, "{:?}", change.warnings);
     assert_eq!(
@@ -36,12 +36,12 @@ fn the_last_valid_value_stays_in_force_for_a_reader_without_memory() {
 
 #[test]
 fn the_record_survives_a_second_mistake_and_goes_with_the_correction() {
-    let first = review_change(&document("{ttl: 40}"), &document("{ttl: 30s}"), "etcd3").to_store;
-    let second = review_change(&first, &document("{ttl: 1min}"), "etcd3").to_store;
+    let first = review_change(&document("{ttl: 40}"), &document("{ttl: 30s}"), "etcd3", None).to_store;
+    let second = review_change(&first, &document("{ttl: 1min}"), "etcd3", None).to_store;
     assert_eq!(in_force(&second)["ttl"], 40);
     let mut corrected = second.clone();
     corrected["ttl"] = 60.into();
-    let change = review_change(&second, &corrected, "etcd3");
+    let change = review_change(&second, &corrected, "etcd3", None);
     assert!(!change.to_store.contains_key(LAST_VALID) && change.warnings.is_empty(), "{change:?}");
 }
 
@@ -55,7 +55,7 @@ fn empty_values_remove_a_setting() {
 #[test]
 fn a_change_reports_what_it_adds_and_not_older_unknown_keys() {
     let after = document("{owner: dba, synchronus_mode: true, postgresql: {parameters: {max_connections: many}}}");
-    let warnings = review_change(&document("{owner: dba}"), &after, "etcd3").warnings.join("\n");
+    let warnings = review_change(&document("{owner: dba}"), &after, "etcd3", None).warnings.join("\n");
     assert!(warnings.contains("did you mean synchronous_mode?") && warnings.contains("max_connections"), "{warnings}");
     assert!(!warnings.contains("owner"), "{warnings}");
 }
@@ -63,16 +63,16 @@ fn a_change_reports_what_it_adds_and_not_older_unknown_keys() {
 #[test]
 fn a_shared_parameter_keeps_its_last_valid_value() {
     let config = |entry: &str| document(&format!("postgresql:\n  parameters:\n    {entry}"));
-    let change = review_change(&config("Max_Connections: 200"), &config("max_connections: 2OO"), "etcd3");
+    let change = review_change(&config("Max_Connections: 200"), &config("max_connections: 2OO"), "etcd3", None);
     let warning = "dynamic configuration: postgresql.parameters.max_connections=2OO failed validation, ignored; \
                    the last valid value, 200, stays in force";
     assert_eq!(change.warnings, [warning]);
-    let second = review_change(&change.to_store, &config("max_connections: 3"), "etcd3").to_store;
+    let second = review_change(&change.to_store, &config("max_connections: 3"), "etcd3", None).to_store;
     assert_eq!(in_force(&second), config("max_connections: 200"));
     let corrected = config("max_connections: 300");
-    assert_eq!(review_change(&second, &corrected, "etcd3").to_store, corrected);
+    assert_eq!(review_change(&second, &corrected, "etcd3", None).to_store, corrected);
 
-    let never_valid = review_change(&config("work_mem: 1MB"), &config("max_connections: 2OO"), "etcd3").to_store;
+    let never_valid = review_change(&config("work_mem: 1MB"), &config("max_connections: 2OO"), "etcd3", None).to_store;
     assert_eq!(resolve(&never_valid, &corrected).in_force, in_force(&never_valid));
 }
 
@@ -81,8 +81,8 @@ fn a_backup_setup_keeps_the_operators_choices_and_its_removal_is_named() {
     let before = document("{backup: {retention: {full: 5}}}");
     let after = tamada_config::backup_repository::set_up(&before, "main", None, Some(&"/mnt/b".parse().unwrap()));
     assert_eq!(after["backup"]["retention"]["full"], 5);
-    assert_eq!(review_change(&before, &after, "etcd3").warnings, [""; 0]);
-    let warnings = review_change(&after, &document("{ttl: 30}"), "etcd3").warnings.concat();
+    assert_eq!(review_change(&before, &after, "etcd3", None).warnings, [""; 0]);
+    let warnings = review_change(&after, &document("{ttl: 30}"), "etcd3", None).warnings.concat();
     assert!(warnings.contains("backup.repository is removed") && warnings.contains("--repo '/mnt/b'"), "{warnings}");
 }
 

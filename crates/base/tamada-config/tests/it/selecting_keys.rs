@@ -67,6 +67,6 @@ fn an_agent_does_not_start_without_knowing_what_the_cluster_follows() {
         ("{standby_cluster: a, last_valid_values: {standby_cluster: null}}", "{}", false),
         ("{standby_cluster: false, ttl: soon}", "{}", false),
     ] {
-        assert_eq!(unusable_source(&document(stored), &document(cached)).is_some(), is_refused, "{stored}");
+        assert_eq!(unusable_source(&document(stored), &document(cached), None).is_some(), is_refused, "{stored}");
     }
 }

@@ -266,22 +266,6 @@ mod tests {
     }
 
     #[test]
-    fn hints_get_the_group_for_every_command_that_does_not_show_all_groups() {
-        let root = definition("tamadactl");
-        for parent in root.get_subcommands() {
-            let children =
-                parent.get_subcommands().map(|child| (child, format!("{} {}", parent.get_name(), child.get_name())));
-            for (command, name) in children.chain([(parent, parent.get_name().to_owned())]) {
-                let shows_all = ["doctor", "list", "topology", "version", "why"].contains(&name.as_str());
-                let needs_group = !shows_all && command.get_arguments().any(|arg| arg.get_id() == GROUP);
-                let hint = format!("tamadactl {name}");
-                let expected = if needs_group { format!("{hint} --group 1") } else { hint.clone() };
-                assert_eq!(tamada_model::citus::with_group_option(&hint, Some(1)), expected);
-            }
-        }
-    }
-
-    #[test]
     fn every_command_has_the_options_for_scripts() {
         let root = definition("tamadactl");
         let commands = root.get_subcommands().flat_map(|parent| parent.get_subcommands().chain([parent]));

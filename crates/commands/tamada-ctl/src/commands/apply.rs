@@ -209,9 +209,7 @@ fn name_restarts(ctx: &mut Context, named: &NamedCluster, names: BTreeSet<String
     ctx.console.report.set("pending_restart", json!(names));
     if !names.is_empty() {
         let (names, scope) = (Vec::from_iter(names).join(", "), shell_word(&named.scope));
-        ctx.console.print(format!(
-            "Needs a restart: {names}. --restart does that, or: {} restart {scope} --rolling",
-            ctx.prog
-        ));
+        let restart = ctx.ctl(named).bare("restart");
+        ctx.console.print(format!("Needs a restart: {names}. --restart does that, or: {restart} {scope} --rolling"));
     }
 }

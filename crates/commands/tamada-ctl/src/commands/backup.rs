@@ -106,7 +106,7 @@ fn obstacle(named: &NamedCluster, task: Task, member: Option<&str>) -> Option<St
         None => Some(format!("{name} is not a running member")),
         Some(key) if key.agent.is_none() => Some(format!("{name} runs Patroni or an older Tamada")),
         Some(key) if !key.supports_pitr => {
-            Some(format!("{name} has no backup repository\nHint: tamadactl backups setup {} --repo DIR", named.scope))
+            Some(format!("{name} has no backup repository\nHint: {} --repo DIR", named.ctl().command("backups setup")))
         }
         Some(_) => None,
     }
@@ -136,7 +136,7 @@ async fn follow(
 ) -> Result<Outcome, Failure> {
     // A backup can take hours, in which a recovery must be possible.
     crate::claim::release(ctx).await;
-    let (noun, command) = (task.noun(), format!("{} {}", ctx.prog, text::command(task, &named.scope)));
+    let (noun, command) = (task.noun(), text::command(task, ctx.ctl(named)));
     let hint = format!("Hint: follow it with: {command}; or end it with: {command} --cancel");
     ctx.if_interrupted = Some(Failure::Command(format!("Interrupted, but the agents go on with the {noun}\n{hint}")));
     let mut shown = None;
@@ -145,7 +145,7 @@ async fn follow(
         let is_expiring = task.is_backup() && is_running(&named.cluster, &tasks, Task::Expire);
         match (tasks[task].last.as_ref().filter(|it| Some(*it) != last.as_ref()), text::failure(&tasks, task)) {
             (Some(_), Some(failure)) => {
-                let hint = text::failure_hint(&tasks, task, &named.scope);
+                let hint = text::failure_hint(&tasks, task, named.ctl());
                 return Err(Failure::Command(sentence(&failure)).with_hints([hint]));
             }
             (Some(outcome), None) if !is_expiring => return Ok(Poll::Done((outcome.clone(), tasks))),
@@ -202,7 +202,7 @@ fn delay(named: &NamedCluster, task: Task) -> Option<String> {
         }
         leader if !leader.is_running() => Some("PostgreSQL does not run on the leader".to_owned()),
         leader => (leader.pending_restart_reason.contains_key("archive_mode"))
-            .then(|| format!("archive_mode needs a restart: tamadactl restart {} --rolling", named.scope)),
+            .then(|| format!("archive_mode needs a restart: {} --rolling", named.ctl().command("restart"))),
     })
 }
 

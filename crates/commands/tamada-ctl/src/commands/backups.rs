@@ -27,7 +27,8 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         // The operator needs the list most when the choice is between a restore and `store recover`.
         Err(failure) => ctx.members_without_dcs(&scope, group).await.ok_or(failure)?,
     };
-    let (catalog, tasks) = (fetch_from_any(ctx, &cluster, args.text(MEMBER)).await?, BackupTasks::of(&cluster));
+    let catalog = Catalog { group, ..fetch_from_any(ctx, &cluster, args.text(MEMBER)).await? };
+    let tasks = BackupTasks::of(&cluster);
     let mut document = catalog_json(&catalog);
     document["tasks"] = Task::ALL.into_iter().map(|task| (task.name(), serde_json::json!(tasks[task]))).collect();
     document["check"] = serde_json::json!(tasks.check);
@@ -41,7 +42,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         format @ (Format::Pretty | Format::Topology) => {
             let others = catalog.others.iter().filter_map(|(_, other)| other.as_ref().ok());
             for one in [&catalog].into_iter().chain(others) {
-                let none = Uncovered::NoBackup { stanza: one.stanza.clone() };
+                let none = Uncovered::NoBackup { stanza: one.stanza.clone(), group };
                 match one.backups.is_empty() {
                     true if catalog.others.is_empty() => ctx.console.print(none),
                     true => ctx.console.print(format_args!("repo{}: {none}", one.repo)),

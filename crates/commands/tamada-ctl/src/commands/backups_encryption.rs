@@ -28,8 +28,8 @@ pub async fn confirm(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     if given.value != known {
         return Err(Failure::command("That is not the passphrase of the backups").with_hints([
             format!(
-                "use the file that `tamada init` wrote: {} backups passphrase <{scope}/ca/backup-passphrase",
-                ctx.prog
+                "use the file that `tamada init` wrote: {} <{scope}/ca/backup-passphrase",
+                ctx.ctl(&named).bare("backups passphrase")
             ),
             "only if that file is lost, `sudo tamada init recover` writes the passphrase again, with a new CA"
                 .to_owned(),

@@ -43,6 +43,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let has_secret = args.flag(S3_KEY) || args.flag(ENCRYPT);
     let scope = if has_secret { secrets::scope(ctx, args.text(CLUSTER))? } else { ctx.scope(args.text(CLUSTER))? };
     let named = ctx.read(&scope, ctx.group_or_own(args)).await?;
+    let verify = ctx.ctl(&named).command("backups verify");
     if given.is_none() && args.flag(S3_KEY) && has_only_keys_to_change(&named) {
         return renew_keys(ctx, args, &named).await;
     }
@@ -71,7 +72,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let needs_restart = trials.values().any(|trial| trial.needs_restart);
     if needs_restart && named.cluster.failover.is_some() {
         return Err(refusal("archiving needs a restart, and a switchover is scheduled")
-            .with_hints([format!("wait for it, or run: {} flush {scope} switchover", ctx.prog)]));
+            .with_hints([format!("wait for it, or run: {} switchover", ctx.ctl(&named).command("flush"))]));
     }
     if let Some(before) = before.filter(|_| is_new) {
         let question = format!("The backups in {before} stay there, but will no longer be used. Continue?");
@@ -93,8 +94,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         ctx.console.print(format_args!(
             "The agents can verify backups, but not take them: pgBackRest does that only on the repository host {host}.\n\
              Keep or add the cron jobs there, and leave full, diff and incr out of backup.schedule.\n\
-             To try a restore: {} backups verify {scope}",
-            ctx.prog
+             To try a restore: {verify}"
         ));
         return Ok(());
     }
@@ -117,7 +117,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     if let Some(note) = encryption_note {
         ctx.console.print(note);
     }
-    ctx.console.print(format_args!("Backups are set up. To try a restore: {} backups verify {scope}", ctx.prog));
+    ctx.console.print(format_args!("Backups are set up. To try a restore: {verify}"));
     for (name, file) in trials.iter().filter_map(|(name, trial)| Some((name, shell_word(trial.config_file.as_ref()?))))
     {
         ctx.console.print(format_args!("By hand on {name}: sudo -u postgres pgbackrest --config={file} info"));
@@ -353,7 +353,8 @@ async fn store_and_show(
     edit: impl Fn(&Document) -> Document,
 ) -> Result<(), Failure> {
     let section = json!({"backup": store(ctx, named, edit).await?.get("backup")});
-    ctx.console.print(format_args!("The settings, with times in UTC; `{} edit-config` changes them:", ctx.prog));
+    let edit = ctx.ctl(named).bare("edit-config");
+    ctx.console.print(format_args!("The settings, with times in UTC; `{edit}` changes them:"));
     ctx.console.print(tamada_config::yaml::dump(&section).trim_end());
     Ok(())
 }

@@ -58,7 +58,7 @@ async fn take_over(ctx: &mut Context, args: &Args, named: &NamedCluster) -> Resu
     let ours = named.cluster.leader_member().and_then(|leader| leader.timeline).map(|timeline| timeline.number());
     if own.rival.as_ref().is_some_and(|rival| rival.is_successor || rival.timeline >= ours) {
         return Err(refusal("the stanza has a later history of another cluster, which this one's would be mixed with")
-            .with_hints([format!("{} backups stanza {} --new NAME", ctx.prog, named.scope)]));
+            .with_hints([ctx.ctl(named).command("backups stanza") + " --new NAME"]));
     }
     let leader = own.rival.as_ref().and_then(|rival| rival.leader.as_ref());
     let leader = leader.map(|leader| format!(", led by {leader},")).unwrap_or_default();

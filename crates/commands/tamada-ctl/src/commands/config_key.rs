@@ -28,7 +28,7 @@ pub async fn patch<T>(
                 if let Value::Object(patch) = &patch {
                     document::patch(&mut after, patch);
                 }
-                Change::Write(review_change(before, &after, dcs_config.section()).to_store, result)
+                Change::Write(review_change(before, &after, dcs_config.section(), None).to_store, result)
             }
         })
     });

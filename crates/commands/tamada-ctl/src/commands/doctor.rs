@@ -35,9 +35,6 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         for outcome in outcomes.iter_mut().filter(|outcome| outcome.code.is_some_and(|code| ignored.contains(&code))) {
             outcome.status = Severity::Ignored;
         }
-        for outcome in &mut outcomes {
-            formation::add_group_option(outcome.hint.iter_mut().chain([&mut outcome.message]), group);
-        }
         outcomes.sort_by_key(Outcome::order);
         let worst = outcomes.first().map_or(Severity::Ok, Outcome::verdict);
         verdict = verdict.max(worst);

@@ -48,7 +48,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         return Err(refusal.with_hints(kept.into_iter().chain(accept::hint(ctx, [HarmName::UnsafeSettings]))));
     }
     let dcs = ctx.setup.dcs_config()?.section();
-    let Resolved { to_store, mut warnings, .. } = review_change(&before.value, &after, dcs);
+    let Resolved { to_store, mut warnings, .. } = review_change(&before.value, &after, dcs, named.group);
     warnings.extend(unknown_preferred_leader(&named, &after));
     warnings.extend(parameters::overridden(&written, &after, ctx.setup.dcs_config()?.name()));
     if after == written {
@@ -80,7 +80,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         let mut now = ctx.read_again(&named).await?;
         super::pause::primaries::check(ctx, args, &mut now, false).await?;
     }
-    let command = format!("{} restart {} --rolling", ctx.prog, named.scope);
+    let command = ctx.ctl(&named).command("restart") + " --rolling";
     let restart =
         |unapplied: &[String]| restart_hint::describe(&named.cluster, &before.value, &to_store, unapplied, &command);
     let hint = match restart(&[]) {
@@ -133,7 +133,7 @@ async fn require_valid(
 ) -> Result<(), Failure> {
     super::backups_encryption::require_kept(ctx, named, &in_force(after))?;
     let dcs = ctx.setup.dcs_config()?.section();
-    super::apply::require_none(&side_effects(&in_force(before), &in_force(after)))?;
+    super::apply::require_none(&side_effects(&in_force(before), &in_force(after), named.group))?;
     require_no_mistake(&new_mistakes(before, after, dcs))?;
     super::apply::require_none(&parameters::warnings(ctx, &named.cluster, before, after).await.unwrap_or_default())?;
     super::apply::try_on_members(ctx, named, after).await

@@ -13,7 +13,7 @@ use tamada_config::dynamic::in_force;
 use tamada_dcs::Change;
 use tamada_diagnose::doctor::{BYPASS_HINT, Bypassed};
 use tamada_model::document::scalar_text;
-use tamada_model::{Action, Document};
+use tamada_model::{Action, Ctl, Document};
 use tamada_pg_client::hba::line::LineError;
 use tamada_pg_client::hba::members::Hosts;
 use tamada_pg_client::hba::order::Shadow;
@@ -142,7 +142,7 @@ async fn plan(
         Some(lines) => lines.clone(),
         None => survey.common_rules(<[String]>::to_vec)?,
     };
-    let (after, mut report) = edit.apply(&before, &members::hosts(&named.cluster))?;
+    let (after, mut report) = edit.apply(&before, &members::hosts(&named.cluster), named.ctl())?;
     match stored {
         Some(stored) if stored == after => return Ok(Change::Keep((report, survey))),
         Some(_) => {}
@@ -237,7 +237,7 @@ fn report_bypasses(ctx: &mut Context, survey: &Survey, rule: &str) {
 
 impl Edit<'_> {
     /// The new list, and what to print.
-    fn apply(&self, lines: &[String], hosts: &Hosts) -> Result<(Vec<String>, Vec<String>), Failure> {
+    fn apply(&self, lines: &[String], hosts: &Hosts, ctl: Ctl<'_>) -> Result<(Vec<String>, Vec<String>), Failure> {
         let (Self::Add { rule, .. } | Self::Remove(rule)) = *self;
         let wanted = line::normalized(rule);
         let is_same = |text: &String| if wanted.is_empty() { text == rule } else { line::normalized(text) == wanted };
@@ -246,7 +246,7 @@ impl Edit<'_> {
             let ahead = others(&lines[..at]);
             (ahead.len(), [ahead, vec![rule.to_owned()], others(&lines[at..])].concat())
         };
-        let see_list = || ["`tamadactl hba list` shows the rules".to_owned()];
+        let see_list = || [format!("`{}` shows the rules", ctl.bare("hba list"))];
         let (verb, (index, after)) = match (self, lines.iter().position(is_same)) {
             (Self::Remove(_), None) => {
                 // A repeated command would remove another rule under the same number.

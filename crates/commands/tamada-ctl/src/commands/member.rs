@@ -58,7 +58,8 @@ pub async fn remove(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     // Another command may have run until now.
     named = ctx.read_again(&named).await?;
     let (target, nodes) = check(ctx, &mut named, word).await?;
-    let repeat = [format!("to complete the removal, run: {} member remove {scope} {}", ctx.prog, target.name)];
+    let repeat =
+        [format!("to complete the removal, run: {} {}", ctx.ctl(&named).command("member remove"), target.name)];
     ctx.if_interrupted = Some(Failure::command("Interrupted").with_hints(repeat.clone()));
     perform(ctx, &mut named, &target).await.map_err(|failure| failure.with_hints(repeat))?;
     let nodes = settled_nodes(ctx, &named, &nodes).await?;

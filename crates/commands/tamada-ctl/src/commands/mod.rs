@@ -72,7 +72,6 @@ fn require_permitted(named: &NamedCluster, action: Action) -> Result<(), Failure
 }
 
 pub async fn run(ctx: &mut Context, command: &str, args: &Args) -> Result<(), Failure> {
-    ctx.console.group = ctx.group_or_own(args);
     ctx.console.prints_data =
         ["edit-config", "export", "hba list", "password show", "query", "show-config"].contains(&command);
     if FOR_ONE_GROUP.contains(&command) {

@@ -7,7 +7,7 @@ use serde_json::Value;
 use tamada_api::client::{CallError, Request, RouteError, Unexpected};
 use tamada_api::routes;
 use tamada_diagnose::way_back::race_settings;
-use tamada_model::{Cluster, DataState, Member, MemberName, Role, rough_duration, shell_word};
+use tamada_model::{Cluster, Ctl, DataState, Member, MemberName, Role, rough_duration, shell_word};
 use tamada_os::clock::{Deadline, Stopwatch};
 use tamada_wire::events::one_line;
 use tamada_wire::rest::parse_progress;
@@ -199,7 +199,7 @@ pub fn left_behind(prog: &str, named: &NamedCluster, name: &MemberName) -> Strin
     } else if race_settings(&named.cluster).auto_reinitialize && named.cluster.data_state(name) != DataState::Foreign {
         format!("see whether its agent clones it again: {prog} why {scope} {word}")
     } else {
-        format!("clone it again with: {prog} reinit {scope} {word}")
+        format!("clone it again with: {} {word}", Ctl { program: prog, ..named.ctl() }.command("reinit"))
     };
     format!("{name} {}; {cure}", named.cluster.data_state(name).describe())
 }

@@ -34,12 +34,12 @@ pub async fn add(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         return Err(Failure::command("The pooler needs a name and an address").with_hints([hint.to_owned()]));
     };
     let new = Pooler::new(name, address).map_err(|error| Failure::Command(format!("Cannot add it: {error}")))?;
-    let (address, prog) = (new.address(), ctx.prog.clone());
+    let (address, remove) = (new.address(), ctx.bare_command(args, "pooler remove"));
     let cluster = args.text(CLUSTER).map(|cluster| format!("{cluster} ")).unwrap_or_default();
     let named = store(ctx, args, name, |poolers| {
         match poolers.iter().find(|other| other.name != name && other.address() == address) {
             Some(Pooler { name: other, .. }) => {
-                let hint = format!("if that name is wrong, first run `{prog} pooler remove {cluster}{other}`");
+                let hint = format!("if that name is wrong, first run `{remove} {cluster}{other}`");
                 Err(Failure::Command(format!("{address} is already registered as {other}")).with_hints([hint]))
             }
             None => Ok((!poolers.contains(&new)).then(|| json!(address))),
@@ -75,7 +75,7 @@ pub async fn remove(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         if !has_reported && before.cluster.leader_member().is_none_or(|leader| leader.agent.is_some()) {
             ctx.fail_if_strict(format!("No leader has confirmed that the role of the pooler {name} is gone"));
         }
-        let hint = format!("`{} pooler list` shows the poolers", ctx.prog);
+        let hint = format!("`{}` shows the poolers", ctx.ctl(&before).bare("pooler list"));
         return Err(Failure::Already(format!("There is no pooler {name}")).with_hints([hint]));
     }
     let named = store(ctx, args, name, |_| Ok(is_stored.then_some(Value::Null))).await?;

@@ -40,7 +40,6 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let mut outcomes = Outcomes::of("reinitialize");
     let mut started = Vec::new();
     for name in &chosen {
-        ctx.console.group = clusters.of(name).group;
         let member = clusters.member(name);
         let watched = if waits { Some(wait::Watched::new(ctx, name, member).await) } else { None };
         if reinitialize(ctx, args, member, name, &mut outcomes).await? {

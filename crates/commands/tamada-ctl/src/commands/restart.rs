@@ -207,7 +207,6 @@ async fn restart_each(
     let scheduled = body.get("schedule").is_some();
     let mut outcomes = Outcomes::of("restart");
     for (position, name) in chosen.iter().enumerate() {
-        ctx.console.group = clusters.of(name).group;
         let member = clusters.member(name);
         if scheduled && replaces_schedule(ctx, args, name, member).await? {
             cancel_scheduled_restart(ctx, member, name).await;

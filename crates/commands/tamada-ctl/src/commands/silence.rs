@@ -18,7 +18,7 @@ const LONGEST: Duration = Duration::from_secs(366 * 86_400);
 pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let code = args.text(CODE).unwrap_or_default();
     let (kind, time) =
-        (kind(code, &ctx.prog)?, args.text(FOR).map(|text| duration(FOR, text, "30min, 36h or 8d")).transpose()?);
+        (kind(ctx, args, code)?, args.text(FOR).map(|text| duration(FOR, text, "30min, 36h or 8d")).transpose()?);
     if time.is_some_and(|time| time.is_zero() || time > LONGEST) {
         return Err(Failure::Usage("error: '--for' must be between 1s and 366d".to_owned()));
     }
@@ -58,12 +58,16 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     Ok(())
 }
 
-fn kind(code: &str, prog: &str) -> Result<Kind, Failure> {
+fn kind(ctx: &Context, args: &Args, code: &str) -> Result<Kind, Failure> {
     let problem = match Kind::parse(code) {
         None => {
             let nearest = tamada_config::nearest_key(code, Code::findings().map(Code::text));
             let tip = nearest.map(|nearest| format!("; did you mean '{nearest}'?")).unwrap_or_default();
-            format!("it is no code of `{prog} doctor`, and no kind of `{prog} events`{tip}")
+            format!(
+                "it is no code of `{} doctor`, and no kind of `{}`{tip}",
+                ctx.prog,
+                ctx.bare_command(args, "events")
+            )
         }
         Some(kind) if kind.canonical() == Kind::DatabasesLost => "a witness sends it, and knows no silences".to_owned(),
         Some(Kind::Finding(code)) if code.escalation() == Some(Escalation::Note) => "a note is never sent".to_owned(),

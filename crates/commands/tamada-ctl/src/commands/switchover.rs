@@ -106,7 +106,6 @@ async fn read_group(ctx: &mut Context, args: &Args) -> Result<NamedCluster, Fail
     members::show_groups(ctx, args, &groups, Format::Pretty, Columns::AsNeeded);
     if ctx.covers_all_groups(args) && !args.flag(FORCE) {
         let group = ctx.console.prompt_number("Citus group").await?;
-        ctx.console.group = Some(group);
         return ctx.read(&scope, Some(group)).await;
     }
     let names: Vec<_> = [LEADER, CANDIDATE].into_iter().filter_map(|id| args.text(id)).map(MemberName::new).collect();
@@ -117,9 +116,7 @@ async fn read_group(ctx: &mut Context, args: &Args) -> Result<NamedCluster, Fail
     if names.is_empty() || groups.len() != 1 {
         ctx.group(args).map_err(|failure| failure.with_hints(places))?;
     }
-    let named = groups.remove(0);
-    ctx.console.group = named.group;
-    Ok(named)
+    Ok(groups.remove(0))
 }
 
 async fn make_plan(ctx: &mut Context, args: &Args, named: &NamedCluster, action: Action) -> Result<Plan, Failure> {

@@ -2,7 +2,6 @@
 
 use tamada_config::NotifyConfig;
 use tamada_config::secrets::Name;
-use tamada_model::citus::with_group_option;
 
 use crate::cli::{Args, CLUSTER, WEBHOOK};
 use crate::context::Context;
@@ -28,9 +27,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         match (secrets::change(ctx, &named, Name::Webhook, "", url.unwrap_or_default()).await, named.group) {
             (Ok(()), None) => {}
             (Ok(()), Some(group)) => ctx.console.print(format!("Changed the webhook of Citus group {group}.")),
-            (Err(Failure::Command(message)), Some(group)) => {
-                failures.push(format!("Citus group {group}: {}", with_group_option(&message, Some(group))));
-            }
+            (Err(Failure::Command(message)), Some(group)) => failures.push(format!("Citus group {group}: {message}")),
             (Err(failure), _) => return Err(failure),
         }
     }
@@ -38,7 +35,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         return Err(Failure::Command(failures.join("\n")));
     }
     ctx.console.print(match url {
-        Some(_) => format!("Stored the cluster's webhook. To try it: {} notify test", ctx.prog),
+        Some(_) => format!("Stored the cluster's webhook. To try it: {}", ctx.bare_command(args, "notify test")),
         None => "Removed the cluster's webhook. A notify.webhook in a member's file still applies.".to_owned(),
     });
     Ok(())

@@ -41,8 +41,6 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         if let Some((group, cluster)) = group.zip(survey.cluster()) {
             problem = formation::foreign_data(ctx, &scope, group, cluster).await.or(problem);
         }
-        let texts = members.iter_mut().flat_map(|member| member.cause.iter_mut().chain(&mut member.hint));
-        formation::add_group_option(texts.chain(problem.as_mut().map(|problem| &mut problem.hint)), group);
         let (summary, problem) = (summary(&survey, group, &members), problem.as_ref());
         let brief = width.filter(|_| wanted.is_empty() && !args.flag(ALL));
         let is_at_risk = availability.as_ref().is_some_and(|it| it.severity > Severity::Note);

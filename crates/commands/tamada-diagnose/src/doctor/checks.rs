@@ -31,7 +31,7 @@ mod wraparound;
 
 use std::time::Duration;
 
-use tamada_model::{Action, shell_word};
+use tamada_model::{Action, Ctl, shell_word};
 use tamada_wire::diagnostics::{Diagnostics, HbaSource, Host, Restricted, Server, Trials, Unread};
 
 use super::finding::{Findings, Outcome};
@@ -52,7 +52,7 @@ pub struct Limits {
 
 /// What a check of the cluster works with.
 struct Input<'a> {
-    scope: &'a str,
+    ctl: Ctl<'a>,
     dcs: &'a DcsNodes,
     cluster: &'a ClusterFacts,
     limits: Limits,
@@ -100,7 +100,8 @@ pub fn run(observed: &Observed, limits: Limits) -> Vec<Outcome> {
         let without_dcs = observed.without_dcs.as_ref().filter(|_| WORK_WITHOUT_DCS.contains(name));
         let passed = match observed.cluster.as_ref().ok().or(without_dcs) {
             Some(cluster) => {
-                let input = Input { scope: &observed.scope, dcs: &observed.dcs, cluster, limits };
+                let input =
+                    Input { ctl: Ctl::new(&observed.scope, observed.group), dcs: &observed.dcs, cluster, limits };
                 let passed = check(&input, &mut findings);
                 upgrade::excuse_stopped(&input, &mut findings);
                 passed
@@ -149,7 +150,11 @@ impl<'a> Input<'a> {
 
     /// The command that explains a member's state.
     fn why(&self, name: &str) -> String {
-        format!("tamadactl why {} {}", self.scope, shell_word(name))
+        format!("tamadactl why {} {}", self.ctl.scope, shell_word(name))
+    }
+
+    fn edit_config(&self) -> String {
+        self.ctl.command("edit-config")
     }
 
     /// See [`tamada_model::Cluster::caveat`].
@@ -159,7 +164,7 @@ impl<'a> Input<'a> {
 
     /// The end of a hint.
     fn rolling_restart(&self) -> String {
-        format!("tamadactl restart {} --rolling{}", self.scope, self.caveat(Action::RollingRestart))
+        format!("{} --rolling{}", self.ctl.command("restart"), self.caveat(Action::RollingRestart))
     }
 
     /// The next step in a pause. A resume demotes a primary without the lock, such as a leader that was just renamed.
@@ -175,7 +180,7 @@ impl<'a> Input<'a> {
             }
             None => match Unfenced::in_pause(keys).filter(|_| self.cluster.settings.standby_cluster.is_none()) {
                 Some(unfenced) => unfenced.warning(),
-                None => format!("tamadactl resume {}", self.scope),
+                None => self.ctl.command("resume"),
             },
         }
     }

@@ -3,8 +3,8 @@
 use std::cmp::Reverse;
 
 use serde_json::{Value, json};
-use tamada_model::printable_line;
 pub use tamada_model::{Code, Severity};
+use tamada_model::{Ctl, printable_line};
 
 /// A finding, or the statement that a check has passed.
 #[derive(Clone, PartialEq, Debug)]
@@ -62,8 +62,8 @@ impl Outcome {
     }
 
     /// For a message that may quote pgBackRest: the remedy for its error if there is one, or else `hint`.
-    pub fn pgbackrest_remedy_or(&mut self, hint: impl Into<String>) {
-        self.hint(crate::backups::pgbackrest_remedy(&self.message).unwrap_or_else(|| hint.into()));
+    pub fn pgbackrest_remedy_or(&mut self, ctl: Ctl<'_>, hint: impl Into<String>) {
+        self.hint(crate::backups::pgbackrest_remedy(&self.message, ctl).unwrap_or_else(|| hint.into()));
     }
 
     /// One result for each member, because programs select findings by member.

@@ -41,6 +41,8 @@ pub enum TrialAge {
 
 pub struct Observed {
     pub scope: String,
+    /// The selected Citus group.
+    pub group: Option<i64>,
     pub dcs: DcsNodes,
     /// Or why the DCS could not be read.
     pub cluster: Result<ClusterFacts, DcsError>,
@@ -172,7 +174,7 @@ pub async fn observe(target: &Target, age: TrialAge) -> Observed {
         Ok(_) => (None, None),
         Err(_) => tokio::join!(members_without_dcs(target), expired_certificate(&target.dcs_config)),
     };
-    Observed { scope: target.scope.clone(), dcs, cluster, without_dcs, expired_here }
+    Observed { scope: target.scope.clone(), group: target.group, dcs, cluster, without_dcs, expired_here }
 }
 
 /// Gathers only what [`Observed::availability`] needs. Without the DCS, the member at `url` lists the others.
@@ -201,7 +203,7 @@ pub async fn glance(target: &Target, url: Option<&str>) -> Observed {
         Ok(()) => (Ok(facts), None),
         Err(error) => (Err(error), Some(facts)),
     };
-    Observed { scope: target.scope.clone(), dcs, cluster, without_dcs, expired_here: None }
+    Observed { scope: target.scope.clone(), group: target.group, dcs, cluster, without_dcs, expired_here: None }
 }
 
 /// For an agent, which has just read the keys. A member in `known` is not asked to list its repository again.
@@ -215,7 +217,7 @@ pub async fn observe_as_agent(
     let scope = config.me.scope.clone();
     let named = NamedCluster { scope: scope.clone(), group: None, cluster: keys.clone() };
     let (dcs, cluster) = tokio::join!(dcs_nodes(&config.dcs), cluster_facts(client, named, &config.dcs, age, known));
-    Observed { scope, dcs, cluster: Ok(cluster), without_dcs: None, expired_here: None }
+    Observed { scope, group: config.me.group, dcs, cluster: Ok(cluster), without_dcs: None, expired_here: None }
 }
 
 async fn expired_certificate(config: &DcsConfig) -> Option<(PathBuf, Wall)> {

@@ -1,6 +1,6 @@
 //! Diagnoses what no agent reports: members that run Patroni, do not respond or are absent, and the cluster as a whole.
 
-use tamada_model::{Cluster, Code, Diagnosis, Duplicate, Member, MemberName, Role, Severity, State};
+use tamada_model::{Cluster, Code, Ctl, Diagnosis, Duplicate, Member, MemberName, Role, Severity, State};
 use tamada_net::Detail;
 use tamada_wire::rest::{MemberStatus, MemberWhy};
 
@@ -58,17 +58,17 @@ pub fn members(survey: &Survey, wanted: &[String]) -> Result<Vec<MemberWhy>, Str
 
 /// `reader` names the program that made the survey.
 pub fn problem(survey: &Survey, prog: &str, reader: &str) -> Option<Problem> {
-    let scope = &survey.scope;
+    let (scope, ctl) = (&survey.scope, Ctl { program: prog, ..survey.ctl() });
     let cluster = match &survey.dcs {
         Ok(named) => &named.cluster,
-        Err(error) => return Some(unreadable_dcs(survey, error, prog, reader)),
+        Err(error) => return Some(unreadable_dcs(survey, error, ctl, reader)),
     };
     if !cluster.members.is_empty() {
         let now = tamada_os::clock::now().wall;
         let causes: Vec<_> = cluster.duplicate_names(now).map(|refused| refused.describe(now)).collect();
         let (cause, hint) = (causes.join("; "), Duplicate::HINT.to_owned());
         let duplicate = (!causes.is_empty()).then_some(Problem { code: Code::DuplicateName, cause, hint });
-        return super::unusable_database::find(scope, cluster, prog).or(survey.closed_port.clone()).or(duplicate);
+        return super::unusable_database::find(ctl, cluster).or(survey.closed_port.clone()).or(duplicate);
     }
     let (cause, hint) = match &survey.other_clusters[..] {
         _ if !survey.members.is_empty() => (
@@ -78,7 +78,7 @@ pub fn problem(survey: &Survey, prog: &str, reader: &str) -> Option<Problem> {
         _ if cluster.initialize.is_some() => {
             (format!("cluster {scope} exists in the DCS, but no agent is running"), "start the agents".into())
         }
-        _ if let Some(group) = survey.dcs.as_ref().ok().and_then(|named| named.group) => (
+        _ if let Some(group) = survey.group => (
             format!("the DCS has no Citus group {group} of cluster {scope}"),
             "start its agents, or check the cluster's name and --group".into(),
         ),
@@ -94,7 +94,7 @@ pub fn problem(survey: &Survey, prog: &str, reader: &str) -> Option<Problem> {
     Some(Problem { code: Code::NoMembers, cause, hint })
 }
 
-fn unreadable_dcs(survey: &Survey, error: &tamada_dcs::DcsError, prog: &str, reader: &str) -> Problem {
+fn unreadable_dcs(survey: &Survey, error: &tamada_dcs::DcsError, ctl: Ctl<'_>, reader: &str) -> Problem {
     let remedy = dcs_hint::remedy(error, reader).filter(|_| survey.outage.is_none());
     let mut cause = format!("the DCS cannot be read ({error})");
     let hint = if let Some(member) = survey.members.iter().find_map(healthy_member) {
@@ -111,7 +111,7 @@ fn unreadable_dcs(survey: &Survey, error: &tamada_dcs::DcsError, prog: &str, rea
     } else if survey.members.is_empty() && !survey.outage.as_ref().is_some_and(|outage| outage.is_first_start) {
         cause += ", and no member listed the others";
         cause.extend(survey.first_member_error.iter().map(|error| format!("; {error}")));
-        let with_url = format!("name a running member: {prog} why {} --url http://HOST:8008", survey.scope);
+        let with_url = format!("name a running member: {} --url http://HOST:8008", ctl.command("why"));
         match &survey.outage {
             Some(outage) => format!("{}. To see the members meanwhile, {with_url}", outage.remedy),
             None => remedy.unwrap_or_else(|| format!("start the DCS, or {with_url}")),
@@ -166,7 +166,7 @@ fn completed(mut why: MemberWhy, checks_dcs: bool, survey: &Survey) -> MemberWhy
         let missing = survey.missing_addresses.iter();
         let missing = missing.map(|(ip, cause)| format!("the leader does not have the virtual IP {ip}: {cause}"));
         missing.for_each(|cause| append(&mut why.cause, &cause));
-        let hint = crate::vip::missing_hint(cluster, &survey.scope, &why.name);
+        let hint = crate::vip::missing_hint(cluster, survey.ctl(), &why.name);
         append(&mut why.hint, &hint);
     }
     why
@@ -283,6 +283,7 @@ mod tests {
     fn without_dcs(response: Response) -> Survey {
         Survey {
             scope: "test".into(),
+            group: None,
             dcs: Err(DcsError::unreachable("timeout")),
             members: [(MemberName::new("a"), response)].into(),
             first_member_error: None,

@@ -12,7 +12,7 @@ use tamada_api::routes;
 use tamada_dcs::DcsError;
 use tamada_dcs_backends::embedded::remote_client;
 use tamada_model::formats::{read, read_entries};
-use tamada_model::{Cluster, Code, MemberName};
+use tamada_model::{Cluster, Code, Ctl, MemberName};
 use tamada_net::Detail;
 use tamada_os::clock::Deadline;
 use tamada_raft::StoreStatus;
@@ -37,6 +37,8 @@ type Urls = BTreeMap<MemberName, Option<String>>;
 
 pub struct Survey {
     pub scope: String,
+    /// The selected Citus group.
+    pub group: Option<i64>,
     /// `Err`: why the DCS could not be read.
     pub dcs: Result<NamedCluster, DcsError>,
     pub members: BTreeMap<MemberName, Response>,
@@ -101,6 +103,7 @@ impl Survey {
         let raft = config.raft();
         let mut survey = Self {
             scope: scope.to_owned(),
+            group: target.group,
             dcs,
             members: BTreeMap::new(),
             first_member_error: None,
@@ -184,7 +187,7 @@ impl Survey {
         let peers = |body: &Value| read::<Vec<Peer>>(&body["peers"]).unwrap_or_default();
         let links = BTreeMap::from_iter(diagnostics.iter().map(|(name, body)| (name.as_str(), peers(body))));
         let cluster = self.cluster().filter(|_| self.is_leader_healthy())?;
-        crate::closed_port::find(&self.scope, cluster, links.iter().map(|(name, peers)| (*name, &peers[..])))
+        crate::closed_port::find(self.ctl(), cluster, links.iter().map(|(name, peers)| (*name, &peers[..])))
     }
 
     /// `None` unless the leader reports that it is healthy, since only then must it have the addresses, or they are
@@ -203,6 +206,10 @@ impl Survey {
         Some(addresses.all().into_iter().filter_map(missing).collect())
     }
 
+    pub(super) fn ctl(&self) -> Ctl<'_> {
+        Ctl::new(&self.scope, self.group)
+    }
+
     /// The next step for a member or a voter that does not answer.
     pub(super) fn host_hint(&self, name: &str) -> String {
         let is_paused = self.dcs.as_ref().is_ok_and(|named| named.mode().pause);
@@ -213,7 +220,7 @@ impl Survey {
             false if matches!(self.members.get(&member), Some(Response::Why(_))) => {
                 format!("Tamada runs on {name}; for the state of its voter: tamadactl store status")
             }
-            false => host_hint::lost(name, self.dcs_kind == DcsKind::Embedded, self.cluster(), is_paused),
+            false => host_hint::lost(name, self.dcs_kind == DcsKind::Embedded, self.cluster(), is_paused, self.group),
         }
     }
 

@@ -28,10 +28,9 @@ impl Agent {
         let since = self.state.paused_since?.mono;
         self.status.log_filter.admits_pause_reminder(since, now.mono).then(|| {
             Note::warning(format!(
-                "The cluster has been paused for at least {}, and has no automatic failover. To end the pause: tamadactl \
-                 resume {}",
+                "The cluster has been paused for at least {}, and has no automatic failover. To end the pause: {}",
                 rough_duration(now.mono.since(since)),
-                self.setup.me.scope
+                self.setup.me.ctl().command("resume")
             ))
         })
     }

@@ -44,6 +44,7 @@ pub fn report(inputs: &ReportInputs<'_>) -> Report {
     Report {
         name: inputs.setup.me.name.clone(),
         scope: inputs.setup.me.scope.clone(),
+        group: inputs.setup.me.group,
         state: shown_state(inputs.state, inputs.seen, &inputs.job, settings.pause),
         stall: inputs.seen.and_then(|seen| stall::of(&seen.postgres, settings)).cloned(),
         role: inputs.seen.map_or(Role::Uninitialized, |seen| seen.postgres.role),

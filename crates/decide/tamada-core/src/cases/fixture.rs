@@ -61,6 +61,7 @@ impl Default for Fixture {
         let me = Me {
             name: "me".into(),
             scope: "batman".into(),
+            group: None,
             tags: Tags::default(),
             site: None,
             conn_url: String::new(),

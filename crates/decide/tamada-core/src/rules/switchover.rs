@@ -657,7 +657,7 @@ pub fn find_successors(view: &View<'_>, cluster: &Cluster, wanted: SuccessorQuer
         }
     }
     if is_blocked {
-        notes.push(Note::info(format!("Hint: {}", Obstacle::SLOTS_HINT)));
+        notes.push(Note::info(format!("Hint: {}", Obstacle::slots_hint(view.me.group))));
         return Successors::No(notes);
     }
     if let Some(note) = quorum_missed(view, cluster, wanted, successors.len()) {

@@ -198,7 +198,7 @@ fn dynamic_configuration(text: &str) -> bool {
     if !may_be_checked(&stored) {
         return false;
     }
-    let resolved = dynamic::review_change(&SAMPLE.dynamic, &stored, "raft");
+    let resolved = dynamic::review_change(&SAMPLE.dynamic, &stored, "raft", None);
     assert_eq!(dynamic::in_force(&resolved.to_store), resolved.in_force, "another member reads other settings");
     let checked = tamada_config::check(&SAMPLE.local, Some(&resolved.to_store));
     let checked = checked.expect("the dynamic configuration cannot stop the agent");

@@ -38,7 +38,7 @@ pub(super) const READERS: &[Reader] = &[
     Text(trial_start, || {
         owned(&["WARNING:  invalid parameter \"a\"\nDEBUG:  invoking IpcMemoryCreate(size=2147483648)"])
     }),
-    Text(|text| readers::s3_error(text).is_some(), || owned(&[S3_ERROR])),
+    Text(|text| readers::s3_error(text, None).is_some(), || owned(&[S3_ERROR])),
     Text(
         |text| readers::UpgradeNotes::default().add_suspects(text),
         || owned(&["In database: a\n  (oid=16400) s.i\n"]),
@@ -46,7 +46,7 @@ pub(super) const READERS: &[Reader] = &[
     Text(refused_login, || owned(&[r#"no pg_hba.conf entry for host "fd00::5", user "a", database "b""#])),
     Text(vip_program, || owned(&[r#"curl -H "Authorization: Bearer abc" --token x https://u:p@h/?api_key=é failed"#])),
     Text(
-        |text| readers::manifest_status(text, "F").is_ok(),
+        |text| readers::manifest_status(text, "F", None).is_ok(),
         || owned(&["full backup: F\n", "[FormatError] unable to load backup manifest file:\nFormatError: line 1\n"]),
     ),
 ];
@@ -174,7 +174,7 @@ fn progress(text: &str) -> bool {
 }
 
 fn stanza(text: &str) -> bool {
-    let Some(stanza) = serde_json::from_str(text).ok().and_then(|info| info::parse(&info, "main").ok()) else {
+    let Some(stanza) = serde_json::from_str(text).ok().and_then(|info| info::parse(&info, "main", None).ok()) else {
         return false;
     };
     use_catalog(&stanza.catalog);

@@ -40,6 +40,7 @@ pub(super) fn new_member(host: Host, named_after: Host, clock: Clock, tags: Tags
     let me = Me {
         name: name.into(),
         scope: "sim".into(),
+        group: None,
         tags,
         site: script.sites.and(Site::new(Sites::of(named_after))),
         conn_url: format!("postgres://{address}:5432/postgres"),

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 
-use tamada_model::PostgresConfig;
+use tamada_model::{Ctl, PostgresConfig};
 
 use super::parameters::Parameters;
 use super::{files, recovery};
@@ -51,7 +51,8 @@ pub(crate) fn keep_restore_command(config: &PostgresConfig, markers: &Markers) -
         if let Some((name, value)) = recovery::target(&settings) {
             tracing::warn!(
                 "{name} = '{value}' in the restored postgresql.auto.conf is ignored, because a replica replays all \
-                 WAL; a point-in-time recovery needs tamadactl pitr or bootstrap.method"
+                 WAL; a point-in-time recovery needs {} or bootstrap.method",
+                Ctl::in_group(config.group(), "pitr")
             );
         }
         if let Some(command) = settings.get("restore_command").filter(|command| !command.is_empty()) {

@@ -8,7 +8,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use tamada_model::units::integer;
-use tamada_model::{ChangedValue, PendingConfiguration, PendingRestart, PgMajor, PostgresConfig, State, Unverified};
+use tamada_model::{
+    ChangedValue, Ctl, PendingConfiguration, PendingRestart, PgMajor, PostgresConfig, State, Unverified,
+};
 use tamada_pg_client::{Client, Row};
 
 use super::access::AccessFile;
@@ -127,7 +129,7 @@ impl Configurator {
             conf.pending.report(Step::Verify, view.problems(&chosen, manages_sync_names(config)));
             conf.schedule.watch(watched);
             conf.schedule.has_findings = true;
-            view.ignored_alter_system(&conf.parameters)
+            view.ignored_alter_system(&conf.parameters, config.group())
         });
         self.tools.validator().warn(warnings);
     }
@@ -252,14 +254,14 @@ impl ServerView {
     }
 
     /// Warnings about `ALTER SYSTEM` values that lose against the postmaster's command line.
-    fn ignored_alter_system(&self, written: &Parameters) -> Vec<String> {
+    fn ignored_alter_system(&self, written: &Parameters, group: Option<i64>) -> Vec<String> {
         let warning = |(name, value): (&String, &String)| {
             let entry = self.last_entry(name).filter(|entry| entry.file.ends_with("postgresql.auto.conf"))?;
             let differs = *value != entry.value && !self.settings.get(name)?.equal(value, &entry.value);
             differs.then(|| {
                 let remedy = match name.as_str() {
                     "listen_addresses" | "port" | "cluster_name" | "hot_standby" => String::new(),
-                    _ => format!("; to adopt it: tamadactl edit-config -p {name}={}", entry.value),
+                    _ => format!("; to adopt it: {} -p {name}={}", Ctl::in_group(group, "edit-config"), entry.value),
                 };
                 format!(
                     "ALTER SYSTEM SET {name} = '{}' has no effect: the agent passes '{value}' on the command line{remedy}",

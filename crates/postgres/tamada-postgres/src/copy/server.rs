@@ -107,7 +107,7 @@ impl Server {
         let ((replies, requests), stderr) = pipes.expect("all three are piped");
         let (sender, log) = watch::channel(StartLog::default());
         // Ends when the copy's processes have exited, which closes the pipe.
-        tokio::spawn(read_log(stderr, sender));
+        tokio::spawn(read_log(stderr, sender, own.config().group()));
         Ok((Self { child, group, log }, requests, replies))
     }
 
@@ -142,12 +142,12 @@ impl Server {
     }
 }
 
-async fn read_log(stderr: ChildStderr, log: watch::Sender<StartLog>) {
+async fn read_log(stderr: ChildStderr, log: watch::Sender<StartLog>, citus_group: Option<i64>) {
     let (mut stderr, mut bytes) = (BufReader::new(stderr), Vec::new());
     while (&mut stderr).take(MAX_LINE_LENGTH).read_until(b'\n', &mut bytes).await.is_ok_and(|length| length > 0) {
         // Later lines quote the operator's statements.
         if !log.borrow().is_ready {
-            let line = pgbackrest::one_line(&String::from_utf8_lossy(&bytes));
+            let line = pgbackrest::one_line(&String::from_utf8_lossy(&bytes), citus_group);
             match line.contains("restored log file") {
                 true => tracing::debug!("copy: {line}"),
                 false => tracing::info!("copy: {line}"),

@@ -135,7 +135,7 @@ impl Inspector {
             }
             0 => ArchiveTrial::Unsupported("pgBackRest skipped the file, as it does beyond archive-push-queue-max"),
             code => {
-                let quote = first_lines(error, 2);
+                let quote = first_lines(error, 2, self.config.get().group());
                 ArchiveTrial::Failed(format!("archive_command exited with code {code}: {quote}"))
             }
         })
@@ -160,7 +160,7 @@ impl Inspector {
         if let Some(line) = object_store_line(push, log, &format!("tamada-doctor-{name}")) {
             let output = child::output(child::shell_in(&self.files.data_dir(), &line), timeout).await?;
             if !output.ok() {
-                let quote = first_lines(&output.stderr, 1);
+                let quote = first_lines(&output.stderr, 1, self.config.get().group());
                 return Ok(ArchiveTrial::Failed(format!("the repository is not writable: {quote}")));
             }
         }
@@ -182,9 +182,9 @@ impl Inspector {
 }
 
 /// The beginning of pgBackRest's error, unless the cause is in a response of S3 at its end.
-fn first_lines(error: &str, count: usize) -> String {
-    let beginning = || error.lines().take(count).collect::<Vec<_>>().join(" ");
-    pasteable::mask(&pgbackrest::s3_error::summary(error).unwrap_or_else(|| pgbackrest::one_line(&beginning())))
+fn first_lines(error: &str, count: usize, group: Option<i64>) -> String {
+    let beginning = || pgbackrest::one_line(&error.lines().take(count).collect::<Vec<_>>().join(" "), group);
+    pasteable::mask(&pgbackrest::s3_error::summary(error, group).unwrap_or_else(beginning))
 }
 
 struct LoggedRepository<'a> {

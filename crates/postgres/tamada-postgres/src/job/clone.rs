@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use tamada_model::{CloneSource, Discarded, JobEnd, OldData, POSTGRES_PORT, Replaced, Role, State, Upstream};
+use tamada_model::{CloneSource, Ctl, Discarded, JobEnd, OldData, POSTGRES_PORT, Replaced, Role, State, Upstream};
 use tamada_pg_client::dsn;
 use tamada_pg_client::dsn::Dsn;
 
@@ -73,8 +73,9 @@ impl Postgres {
             }
             CloneSource::Remote(_) => Ok(self.methods(source)),
             CloneSource::WithoutLeader => Err(PgError::Misconfigured(format!(
-                "not restored without a leader: {risk}. Start the primary, or run tamadactl pitr; to use the method \
-                 anyway, delete {}",
+                "not restored without a leader: {risk}. Start the primary, or run {}; to use the method anyway, delete \
+                 {}",
+                Ctl::in_group(self.config().group(), "pitr"),
                 marker.display()
             ))),
         }

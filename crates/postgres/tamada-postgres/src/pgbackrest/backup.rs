@@ -31,7 +31,7 @@ impl PgBackRest {
             "stanza-create"
         } else {
             let info::Stanza { catalog, has_backup_since_upgrade, .. } =
-                info::parse(&info, &repository.config.stanza).map_err(explain)?;
+                info::parse(&info, &repository.config.stanza, repository.config.group).map_err(explain)?;
             match catalog.check_system(system_id) {
                 // An upgrade that was interrupted may have changed only some of the files or repositories.
                 Ok(()) if !has_backup_since_upgrade && !former.is_empty() => "stanza-upgrade",
@@ -62,7 +62,8 @@ impl PgBackRest {
         let mut backup = cancel.unless_cancelled(prepare).await?;
         backup.arg(format!("--type={kind}")).args(["--no-expire-auto", "--start-fast", "--log-level-console=detail"]);
         let cancel = cancel.watched_by(&primary.0.waits, Wait::Backup);
-        run_in_background("taking a backup", backup, &cancel, percent).await.map_err(|error| match error {
+        let group = self.config.get().group();
+        run_in_background("taking a backup", backup, group, &cancel, percent).await.map_err(|error| match error {
             // A full backup reads only the manifests of directories that pgBackRest no longer lists as backups.
             PgError::Exited { code, detail, .. }
                 if kind == "full" && code == BAD_FORMAT && detail.contains("unable to load backup manifest") =>

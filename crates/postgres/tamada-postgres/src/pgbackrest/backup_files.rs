@@ -151,13 +151,17 @@ async fn read_directory(repository: &Repository, label: &str, last: Option<Inspe
         _ if stamp[0].is_null() => BackupFiles::BadManifest("backup.manifest is missing".to_owned()),
         Some(last) => last.files,
         // Before pgBackRest 2.41, `--set` has no output as JSON.
-        None => manifest_status(&repository.run(&["info", &format!("--set={label}")]).await?, label)?,
+        None => manifest_status(
+            &repository.run(&["info", &format!("--set={label}")]).await?,
+            label,
+            repository.config.group,
+        )?,
     };
     Ok(Inspection { at: clock::mono(), stamp, files })
 }
 
 /// Reads the output of `info --set`, which exits with 0 whatever it finds. After an error it lists no backup.
-pub fn manifest_status(output: &str, label: &str) -> Result<BackupFiles, PgError> {
+pub fn manifest_status(output: &str, label: &str, group: Option<i64>) -> Result<BackupFiles, PgError> {
     if output.lines().any(|line| line.ends_with(&format!(" backup: {label}"))) {
         return Ok(BackupFiles::Present);
     }
@@ -167,11 +171,11 @@ pub fn manifest_status(output: &str, label: &str) -> Result<BackupFiles, PgError
     match causes.first() {
         Some((_, why)) if causes.iter().all(|(kind, _)| DEFECTS.contains(kind)) => {
             let why: String = why.chars().filter(|c| !c.is_control()).take(MAX_QUOTE_CHARS).collect();
-            Ok(BackupFiles::BadManifest(one_line(&why)))
+            Ok(BackupFiles::BadManifest(one_line(&why, group)))
         }
         Some(_) | None => {
             let status = output.split_once("status: ").map_or(output, |(_, status)| status);
-            Err(PgError::Misconfigured(one_line(status.split("cipher: ").next().unwrap_or(status))))
+            Err(PgError::Misconfigured(one_line(status.split("cipher: ").next().unwrap_or(status), group)))
         }
     }
 }
@@ -209,15 +213,18 @@ mod tests {
                  {}\n    cipher: none\n",
                 causes.join("\n      ")
             );
-            manifest_status(&output, "F").map_err(|error| error.to_string())
+            manifest_status(&output, "F", None).map_err(|error| error.to_string())
         };
         let (garbled, refused) = ("FormatError: at line 47: t\x1bwo", "FileOpenError: [13] Permission denied");
         let bad = Ok(BackupFiles::BadManifest("at line 47: two".into()));
         assert_eq!(status([garbled, "FileMissingError: b"]), bad);
         assert!(status([garbled, refused]).unwrap_err().ends_with(refused), "the copy may be good");
         assert!(status(["ServiceError: 503", "ServiceError: 503"]).is_err());
-        assert!(manifest_status("    status: error (requested backup not found)\n", "F").is_err());
-        assert_eq!(manifest_status("    status: ok\n\n        full backup: F\n", "F").unwrap(), BackupFiles::Present);
+        assert!(manifest_status("    status: error (requested backup not found)\n", "F", None).is_err());
+        assert_eq!(
+            manifest_status("    status: ok\n\n        full backup: F\n", "F", None).unwrap(),
+            BackupFiles::Present
+        );
     }
 
     #[test]

@@ -40,7 +40,7 @@ impl PgBackRest {
         if let Some(managed) = tool.managed.as_deref().filter(counts_backups) {
             let listing = cancel.unless_cancelled(self.repository()?.json(&["info"])).await?;
             // `info` succeeds for a repository that it cannot read, and would then show no backups to keep.
-            info::parse(&listing, &tool.stanza)?;
+            info::parse(&listing, &tool.stanza, tool.group)?;
             let option = |name: &str| config_file::option(managed, &format!("repo1-retention-{name}"));
             let archive_type = option("archive-type").unwrap_or_else(|| "full".to_owned());
             for (name, kind) in [("full", "full"), ("diff", "diff"), ("archive", archive_type.as_str())] {
@@ -56,7 +56,7 @@ impl PgBackRest {
         }
         expire.args(cancel.unless_cancelled(self.accept_damage()).await?).arg("--log-level-console=detail");
         let cancel = cancel.watched_by(&member.0.waits, Wait::Backup);
-        run_in_background("expiring backups", expire, &cancel, &Default::default()).await.map(drop)
+        run_in_background("expiring backups", expire, tool.group, &cancel, &Default::default()).await.map(drop)
     }
 
     /// The option and its value, which begin the log of a dry run. `help` shows only the first repository's in older
@@ -68,7 +68,8 @@ impl PgBackRest {
         dry_run.args(["--dry-run", "--log-level-console=info"]).args(self.accept_damage().await?);
         let log = child::output(dry_run, TIMEOUT).await?.stdout;
         let begin = log.lines().find(|line| line.contains("expire command begin"));
-        let begin = begin.ok_or_else(|| PgError::Misconfigured(format!("cannot read {option}: {}", one_line(&log))))?;
+        let quote = || one_line(&log, repository.config.group);
+        let begin = begin.ok_or_else(|| PgError::Misconfigured(format!("cannot read {option}: {}", quote())))?;
         let count = begin.split(' ').find_map(|word| word.strip_prefix(&option)?.strip_prefix('=')?.parse().ok());
         Ok(count.map(|count| (option, count)))
     }

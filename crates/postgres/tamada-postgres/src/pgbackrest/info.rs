@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 use tamada_backup::{Backup, BackupFiles, Catalog, FormerBackup};
-use tamada_model::{Lsn, SegmentSize, SystemId, Wall};
+use tamada_model::{Ctl, Lsn, SegmentSize, SystemId, Wall};
 
 use super::one_line;
 use crate::PgError;
@@ -32,17 +32,18 @@ pub struct Stanza {
     pub full_backup_bytes: Option<u64>,
 }
 
-pub fn parse(info: &Value, stanza: &str) -> Result<Stanza, PgError> {
+pub fn parse(info: &Value, stanza: &str, group: Option<i64>) -> Result<Stanza, PgError> {
     let (info, status) = (&info[0], &info[0]["repo"][0]["status"]);
     let unexpected = || "`pgbackrest info` lacks expected fields; pgBackRest 2.38 or newer is needed".to_owned();
     let parsed = match status["code"].as_u64() {
-        Some(OK | NO_BACKUP) => contents(info, stanza).ok_or_else(unexpected),
+        Some(OK | NO_BACKUP) => contents(info, stanza, group).ok_or_else(unexpected),
         Some(NO_STANZA_PATH | NO_STANZA_DATA) => Err(format!(
             "it has no stanza {stanza}: check that it is mounted, and this host's pgbackrest.conf and \
-             backup.pgbackrest.stanza; for a new volume, run `tamadactl backups setup`, or with your own \
-             pgbackrest.conf `pgbackrest --stanza={stanza} stanza-create`"
+             backup.pgbackrest.stanza; for a new volume, run `{}`, or with your own pgbackrest.conf \
+             `pgbackrest --stanza={stanza} stanza-create`",
+            Ctl::in_group(group, "backups setup")
         )),
-        Some(_) => Err(one_line(status["message"].as_str().unwrap_or_default())),
+        Some(_) => Err(one_line(status["message"].as_str().unwrap_or_default(), group)),
         None => Err(unexpected()),
     };
     parsed.map_err(PgError::Misconfigured)
@@ -52,7 +53,7 @@ pub(super) fn lacks_stanza(info: &Value) -> bool {
     matches!(info[0]["repo"][0]["status"]["code"].as_u64(), Some(NO_STANZA_PATH | NO_STANZA_DATA))
 }
 
-fn contents(info: &Value, stanza: &str) -> Option<Stanza> {
+fn contents(info: &Value, stanza: &str, group: Option<i64>) -> Option<Stanza> {
     let repo = info["repo"][0]["key"].as_u64()?;
     let databases = info["db"].as_array()?.iter().filter(|database| database["repo-key"] == repo);
     let database = databases.clone().max_by_key(|database| database["id"].as_u64())?;
@@ -75,6 +76,7 @@ fn contents(info: &Value, stanza: &str) -> Option<Stanza> {
     let segment_size = segment_size(&entries)?;
     let catalog = Catalog {
         stanza: stanza.to_owned(),
+        group,
         repo: repo.try_into().ok()?,
         system_id: SystemId::parse(&database["system-id"].as_u64()?.to_string())?,
         segment_size,
@@ -183,7 +185,7 @@ mod tests {
                 entry("elsewhere", 2, 2, "000000030000000100000003", "1/C000028"),
             ],
         }]);
-        let Stanza { catalog, archives, .. } = parse(&info, "main").unwrap();
+        let Stanza { catalog, archives, .. } = parse(&info, "main", None).unwrap();
         assert_eq!(
             (catalog.system_id.to_string().as_str(), archives.concat().as_str()),
             ("7000000002", "archive/main/17-2")
@@ -206,7 +208,7 @@ mod tests {
             "repo": [{"key": 1, "status": {"code": 0}}],
             "db": databases.map(database), "archive": databases.map(archive), "backup": backups,
         }]);
-        let Stanza { catalog, archives, has_backup_since_upgrade, .. } = parse(&info, "main").unwrap();
+        let Stanza { catalog, archives, has_backup_since_upgrade, .. } = parse(&info, "main", None).unwrap();
         assert_eq!(archives, ["archive/main/15-1", "archive/main/15-3"]);
         let ([backup], [former]) = (&catalog.backups[..], &catalog.former_backups[..]) else { panic!("{catalog:?}") };
         assert_eq!([&backup.label, &former.label, &former.version], ["old", "new", "18"]);
@@ -215,7 +217,8 @@ mod tests {
 
     #[test]
     fn the_status_of_the_repository_is_an_error() {
-        let error = |status| parse(&json!([{"repo": [{"key": 1, "status": status}]}]), "main").unwrap_err().to_string();
+        let error =
+            |status| parse(&json!([{"repo": [{"key": 1, "status": status}]}]), "main", None).unwrap_err().to_string();
         assert!(error(json!({"code": 1})).starts_with("it has no stanza main"));
         assert_eq!(
             error(json!({"code": 99, "message": "[HostConnectError] no\n  route"})),

@@ -79,7 +79,7 @@ impl PgBackRest {
             let dump = child::output(command, repository.deadline.left()).await?;
             // A segment may hold nothing but the end of a record.
             if !dump.ok() && !dump.stderr.contains("could not find a valid record after") {
-                let (code, detail) = (dump.code.to_string(), one_line(&dump.stderr));
+                let (code, detail) = (dump.code.to_string(), one_line(&dump.stderr, None));
                 return Err(PgError::Exited { tool: "pg_waldump".to_owned(), code, detail });
             }
             let in_time = |(lsn, text): (Lsn, &str)| Some((lsn, tail::time_of(text).filter(|at| *at <= time)?));

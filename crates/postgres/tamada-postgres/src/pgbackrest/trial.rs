@@ -14,7 +14,7 @@ use crate::supervisor::conf_path;
 use crate::{PgError, Postgres};
 use tamada_backup::{CatalogDepth, CatalogError};
 use tamada_model::document::scalar_text;
-use tamada_model::{ManagedRepository, PostgresConfig, RepositoryUrl, Role, SystemId};
+use tamada_model::{Ctl, ManagedRepository, PostgresConfig, RepositoryUrl, Role, SystemId};
 use tamada_os::clock::Deadline;
 use tamada_pg_client::{Client, ClientError, os_user_name};
 use tamada_process::{child, pasteable};
@@ -75,10 +75,12 @@ pub enum TrialError {
     OtherCluster { stanza: String, theirs: SystemId },
     #[error(
         "the stanza {stanza} belongs to {owner}, which has this one's system ID\nHint: choose another repository, or set \
-         another backup.pgbackrest.stanza; if that cluster is gone for good, set backup.repository with `tamadactl \
-         edit-config`, and run `tamadactl backups stanza --take-over`"
+         another backup.pgbackrest.stanza; if that cluster is gone for good, set backup.repository with `{}`, and \
+         run `{} --take-over`",
+        Ctl::in_group(*group, "edit-config"),
+        Ctl::in_group(*group, "backups stanza")
     )]
-    Owned { stanza: String, owner: String },
+    Owned { stanza: String, owner: String, group: Option<i64> },
     #[error(
         "this cluster is a copy, and the stanza {0} has no recorded owner, so it may be production's\nHint: choose another repository, or \
          set another backup.pgbackrest.stanza"
@@ -160,7 +162,7 @@ impl PgBackRest {
     ) -> Result<TrialResult, TrialError> {
         let deadline = Deadline::after(TIMEOUT);
         let _turn = deadline.limit(self.turns.trial.lock()).await.ok_or(TrialError::TimedOut)?;
-        let tool = proposed.pgbackrest.as_mut().ok_or(CatalogError::NotConfigured)?;
+        let tool = proposed.pgbackrest.as_mut().ok_or_else(|| self.not_configured())?;
         let managed = tool.managed.as_mut().ok_or(TrialError::OwnConfig)?;
         managed.directory.as_mut_os_string().push(".trial");
         let managed = (**managed).clone();
@@ -196,7 +198,7 @@ impl PgBackRest {
             }
             let listing = repository.json(&["info", IO_TIMEOUT]).await?;
             if !info::lacks_stanza(&listing) {
-                let mut found = info::parse(&listing, stanza)?;
+                let mut found = info::parse(&listing, stanza, proposed.group())?;
                 self.require_own_stanza(stanza.clone(), found.catalog.system_id)?;
                 // A copy has its original's system ID.
                 if super::place(&proposed) != super::place(&self.config.get()) {
@@ -204,7 +206,7 @@ impl PgBackRest {
                     let files = records::read_files(&repository, &directory, BTreeMap::new()).await?;
                     let texts: Vec<_> = files.into_values().map(|file| file.text).collect();
                     if let Some(owner) = other_owner(&texts) {
-                        return Err(TrialError::Owned { stanza: stanza.clone(), owner });
+                        return Err(TrialError::Owned { stanza: stanza.clone(), owner, group: proposed.group() });
                     }
                     if texts.is_empty() && proposed.is_isolated {
                         return Err(TrialError::MayBeOriginals(stanza.clone()));

@@ -41,6 +41,8 @@ pub(crate) struct ToolExit {
     pub code: i32,
     /// The end of its output, with secrets masked.
     pub last_lines: Vec<String>,
+    /// The Citus group, for the commands in its error.
+    group: Option<i64>,
 }
 
 impl ToolExit {
@@ -58,7 +60,7 @@ impl ToolExit {
             |line: &String| ["ERROR: ", "error: ", "FATAL: ", "ASSERT: "].iter().any(|level| line.contains(level));
         let quoted = self.last_lines.iter().position(is_error).map(|first| with_causes(&self.last_lines[first..]));
         let quoted = quoted.or_else(|| self.last_lines.last().cloned());
-        let detail = crate::pgbackrest::s3_error::summary(&self.last_lines.join("\n")).or(quoted);
+        let detail = crate::pgbackrest::s3_error::summary(&self.last_lines.join("\n"), self.group).or(quoted);
         let detail = detail.unwrap_or_else(|| "it printed nothing".to_owned());
         Err(PgError::Exited { tool: self.program, code: self.code.to_string(), detail })
     }
@@ -123,7 +125,8 @@ impl Waits {
     ) -> Result<ToolExit, PgError> {
         let run = Run::new(&command);
         self.current_run.set(CurrentRun(Arc::downgrade(&run.0)));
-        let exit = run.execute(label, command, cancel, started).await;
+        let group = self.config.get().group();
+        let exit = run.execute(label, command, group, cancel, started).await;
         self.current_run.set(CurrentRun::default());
         exit
     }
@@ -157,11 +160,12 @@ impl Waits {
 pub(crate) async fn run_in_background(
     label: &str,
     command: Command,
+    group: Option<i64>,
     cancel: &CancelToken,
     percent: &watch::Sender<Option<u8>>,
 ) -> Result<Vec<String>, PgError> {
     let run = Run::new(&command);
-    let mut execution = std::pin::pin!(run.execute(label, command, cancel, |_| {}));
+    let mut execution = std::pin::pin!(run.execute(label, command, group, cancel, |_| {}));
     loop {
         if let Ok(exit) = tokio::time::timeout(PROGRESS_INTERVAL, &mut execution).await {
             return exit?.into_result().map(|()| run.state().warnings.clone());
@@ -175,6 +179,7 @@ impl Run {
         &self,
         label: &str,
         mut command: Command,
+        group: Option<i64>,
         cancel: &CancelToken,
         started: impl FnOnce(i32),
     ) -> Result<ToolExit, PgError> {
@@ -199,7 +204,7 @@ impl Run {
             }
             other => other?,
         };
-        let exit = ToolExit { program, code, last_lines };
+        let exit = ToolExit { program, code, last_lines, group };
         if exit.is_success() {
             tracing::info!("finished {}", self.progress());
         } else if !tracing::event_enabled!(tracing::Level::INFO) {
@@ -307,7 +312,8 @@ mod tests {
             ("one|two", "two"),
         ] {
             let last_lines = output.split('|').map(str::to_owned).collect();
-            let error = ToolExit { program: "tool".into(), code: 1, last_lines }.into_result().unwrap_err();
+            let error =
+                ToolExit { program: "tool".into(), code: 1, last_lines, group: None }.into_result().unwrap_err();
             assert_eq!(error.to_string(), format!("tool exited with code=1: {quote}"));
         }
     }

@@ -19,7 +19,7 @@ pub fn with_repository(config: &mut PostgresConfig, dir: &Path) {
     tamada_testing::write_script(&program, &script);
     fs::create_dir(dir.join("archive")).unwrap();
     config.pgbackrest =
-        Some(PgBackRestConfig { stanza: "main".into(), program, config: None, repo: None, managed: None });
+        Some(PgBackRestConfig { stanza: "main".into(), program, config: None, repo: None, managed: None, group: None });
     config.parameters.insert("wal_retrieve_retry_interval".into(), json!("500ms"));
     config.use_slots = false;
 }

@@ -35,6 +35,7 @@ pub fn use_repository(config: &mut PostgresConfig, dir: &Path, repository: &Path
         config: Some(file),
         repo: None,
         managed: None,
+        group: None,
     });
 }
 

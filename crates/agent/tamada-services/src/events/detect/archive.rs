@@ -15,15 +15,15 @@ pub fn event(input: &Input<'_>, recorded: &mut Option<Timeline>) -> Option<Event
             format!(
                 "{name} has begun timeline {timeline} without {commits}; they stay in the repository. Hint: to go \
                  back to them, in place of the present data: {}",
-                commits.recovery(&report.scope, name)
+                commits.recovery(report.ctl(), name)
             ),
         ),
         (None, Some(why)) => (
             Kind::ArchiveUnread,
             format!(
                 "{name} has begun timeline {timeline} without a comparison with the backup repository, which may have \
-                 later commits. Hint: mount or repair it, and read `tamadactl backups {}`. The error was: {why}",
-                report.scope
+                 later commits. Hint: mount or repair it, and read `{}`. The error was: {why}",
+                report.ctl().command("backups")
             ),
         ),
         (None, None) => return None,

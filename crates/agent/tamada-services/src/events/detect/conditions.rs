@@ -172,7 +172,7 @@ fn returned(found: &mut Findings<'_>, cluster: &Cluster, name: &MemberName, memb
 fn backups(found: &mut Findings<'_>, cluster: &Cluster) {
     let Some(key) = &cluster.backups else { return };
     let tasks = BackupTasks::parse(&key.value);
-    match ownership(cluster, &tasks).and_then(|own| Some((own.conflict()?, own.remedy(&found.0.report.scope)))) {
+    match ownership(cluster, &tasks).and_then(|own| Some((own.conflict()?, own.remedy(found.0.report.ctl())))) {
         Some((what, remedy)) => {
             found.holds(Kind::StanzaConflict, None, Duration::ZERO, format_args!("{what}; {remedy}"))
         }

@@ -6,7 +6,7 @@ use serde_json::Value;
 use tamada_config::backup_repository::{retention, url};
 use tamada_config::{dynamic, value_at};
 use tamada_model::document::{scalar_text, truthy};
-use tamada_model::{Document, ManagedRepository, PermanentSlot};
+use tamada_model::{Ctl, Document, ManagedRepository, PermanentSlot};
 use tamada_pg_client::hba::line;
 
 use super::file::lines;
@@ -86,11 +86,12 @@ pub fn losses(before: &Document, after: &Document) -> Vec<String> {
 }
 
 /// What no option permits, and no member's trial would find.
-pub fn refusals(before: &Document, after: &Document) -> BTreeSet<String> {
+pub fn refusals(before: &Document, after: &Document, group: Option<i64>) -> BTreeSet<String> {
+    let [stanza, edit] = ["backups stanza", "edit-config"].map(|verb| Ctl::in_group(group, verb));
     let mut errors = BTreeSet::new();
     let [old, new] = [before, after].map(|config| value_at(config, "backup.pgbackrest.stanza"));
     if let Some(old) = old.filter(|_| old != new && (new.is_some() || url(after).is_some())) {
-        errors.insert(format!("backup.pgbackrest.stanza is {old}, and only `tamadactl backups stanza` changes it"));
+        errors.insert(format!("backup.pgbackrest.stanza is {old}, and only `{stanza}` changes it"));
     }
     let [decoded, decodes] = [before, after].map(|config| {
         let level = value_at(config, "postgresql.parameters.wal_level");
@@ -102,11 +103,9 @@ pub fn refusals(before: &Document, after: &Document) -> BTreeSet<String> {
         }
     }
     if ["primary", "replica", "standby_leader"].iter().any(|role| narrows_used_map(before, after, role)) {
-        errors.insert(
-            "pg_ident loses lines of a map that may be in use, which could lock the agents out; \
-             use `tamadactl edit-config`"
-                .to_owned(),
-        );
+        errors.insert(format!(
+            "pg_ident loses lines of a map that may be in use, which could lock the agents out; use `{edit}`"
+        ));
     }
     errors
 }

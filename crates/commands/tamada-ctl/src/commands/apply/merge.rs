@@ -7,7 +7,7 @@ use tamada_config::rows::{self, Kind};
 use tamada_config::schema::{OF_OPERATIONS, SLOT_SECTIONS};
 use tamada_config::{MASK, dynamic, printable_key, value_at};
 use tamada_model::document::{self, boolean, scalar_text};
-use tamada_model::{Document, ManagedRepository, controlled, units};
+use tamada_model::{Ctl, Document, ManagedRepository, controlled, units};
 use tamada_pg_client::hba::line;
 
 use super::effects::{self, ARCHIVING};
@@ -24,6 +24,7 @@ pub struct Merge {
     /// The cluster already has a repository, and the file does not omit it.
     keeps_repository: bool,
     prunes: bool,
+    group: Option<i64>,
     pub after: Document,
     pub warnings: Vec<String>,
     pub errors: Vec<String>,
@@ -35,9 +36,9 @@ impl Merge {
         let onto = |stored: &Document| {
             let has_repository = url(&file.settings).is_some();
             let keeps_repository = url(before).is_some() && (has_repository || !file.is_complete);
-            let mut merge =
-                Self { is_complete: file.is_complete, has_repository, keeps_repository, prunes, ..Self::default() };
-            merge.after = merge.section(&[], stored, &file.settings, file.is_complete);
+            let is_complete = file.is_complete;
+            let mut merge = Self { is_complete, has_repository, keeps_repository, prunes, group, ..Self::default() };
+            merge.after = merge.section(&[], stored, &file.settings, is_complete);
             merge
         };
         let mut merge = onto(before);
@@ -54,8 +55,8 @@ impl Merge {
         }
         let losses = effects::losses(before, &merge.after);
         merge.errors.extend(losses.iter().filter(|_| !prunes).map(|loss| format!("{loss} needs --prune")));
-        merge.errors.extend(effects::refusals(before, &merge.after));
-        merge.warnings.extend(dynamic::side_effects(before, &merge.after));
+        merge.errors.extend(effects::refusals(before, &merge.after, group));
+        merge.warnings.extend(dynamic::side_effects(before, &merge.after, group));
         merge
     }
 
@@ -97,7 +98,8 @@ impl Merge {
             if value.as_ref() != before.get(&key)
                 && cannot_be_tried(&path, value.as_ref().is_some_and(document::truthy))
             {
-                self.error(&path, "cannot be tried, and could lock the agents out; use `tamadactl edit-config`");
+                let edit = Ctl::in_group(self.group, "edit-config");
+                self.error(&path, &format!("cannot be tried, and could lock the agents out; use `{edit}`"));
             }
             match value {
                 Some(value) => after.insert(key.clone(), value),
@@ -152,7 +154,8 @@ impl Merge {
                 .filter(|entry| !new.contains(entry) && self.needs_prune(&format!("{entry} in ignore_slots")));
             return Some(new.iter().chain(kept).cloned().collect());
         } else if new.to_string().contains(MASK) {
-            self.error(path, "is masked, but stands for no stored value; set it with `tamadactl edit-config`");
+            let edit = Ctl::in_group(self.group, "edit-config");
+            self.error(path, &format!("is masked, but stands for no stored value; set it with `{edit}`"));
         } else if masked(path, new) != *new {
             let key = printable_key(&path.join("."));
             self.warnings.push(format!("{key} changes, and may hold a secret; the DCS stores it unencrypted"));

@@ -59,12 +59,11 @@ pub async fn check(ctx: &mut Context, args: &Args, named: &mut NamedCluster, is_
 }
 
 fn two_primaries(ctx: &Context, named: &NamedCluster, cause: &str) -> Failure {
-    let group = named.group.map(|group| format!(" --group {group}")).unwrap_or_default();
     Failure::Command(format!("The cluster stays paused, because there could be two primaries: {cause}")).with_hints([
         "start the agent there, stop PostgreSQL with pg_ctl and remove any virtual IP, or power off the host"
             .to_owned(),
         accept::hint(ctx, [HarmName::TwoPrimaries])
-            .unwrap_or_else(|| format!("to accept that risk, run: {} resume {}{group} --force", ctx.prog, named.scope)),
+            .unwrap_or_else(|| format!("to accept that risk, run: {} --force", ctx.ctl(named).command("resume"))),
     ])
 }
 

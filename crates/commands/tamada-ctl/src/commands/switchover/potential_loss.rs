@@ -41,7 +41,7 @@ pub async fn replay(ctx: &Context, named: &NamedCluster, candidate: &MemberName)
                 Some(obstacle) => {
                     let after = WalPoint { timeline, lsn: from };
                     let commits = ArchivedCommits { after, timeline, last: Some(to), obstacle: None };
-                    let keep = commits.recovery(&named.scope, candidate);
+                    let keep = commits.recovery(named.ctl(), candidate);
                     (format!("{candidate} does not replay {wal} ({obstacle}). To keep its commits: {keep}"), None)
                 }
             }

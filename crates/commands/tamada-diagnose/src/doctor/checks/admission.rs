@@ -1,6 +1,6 @@
 //! What keeps a new client from working although the member is not stalled. The agents only report these.
 
-use tamada_model::{LoginObstacle, PeerResponse};
+use tamada_model::{Ctl, LoginObstacle, PeerResponse};
 use tamada_wire::diagnostics::Verdict;
 
 use super::{Input, facts, logins};
@@ -52,13 +52,13 @@ pub fn admission(input: &Input<'_>, findings: &mut Findings) {
             }
         };
         let message = format!("on {name}, {text}");
-        findings.add(status, code, message).on(name).hint(cure(problem.obstacle, &problem.detail));
+        findings.add(status, code, message).on(name).hint(cure(problem.obstacle, &problem.detail, input.ctl));
     }
 }
 
-fn cure(obstacle: LoginObstacle, error: &str) -> String {
+fn cure(obstacle: LoginObstacle, error: &str, ctl: Ctl<'_>) -> String {
     match obstacle {
-        LoginObstacle::Password => return logins::cure(Verdict::WrongPassword, &["superuser"].into()),
+        LoginObstacle::Password => return logins::cure(Verdict::WrongPassword, &["superuser"].into(), ctl),
         LoginObstacle::Connections => {
             "close idle sessions: with pg_terminate_backend(PID) as a superuser, or else with `kill PID` (never -9) for \
              those in `ps -fC postgres`. Then shrink the clients' pools, or raise max_connections"

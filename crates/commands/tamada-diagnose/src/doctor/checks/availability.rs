@@ -4,7 +4,7 @@
 //! The answers come from the keys, the primary's connections, the rules of the leader race and the DCS's nodes. A
 //! member's diagnosis can only make an answer worse.
 
-use tamada_model::{Code, PeerResponse, Severity, State, SynchronousMode};
+use tamada_model::{Code, Ctl, PeerResponse, Severity, State, SynchronousMode};
 use tamada_wire::diagnostics::Peer;
 use tamada_wire::rest::SenderStatus;
 
@@ -63,7 +63,8 @@ impl Availability {
         if reads_dcs && keys.members.is_empty() && keys.initialize.is_none() {
             return None;
         }
-        let input = &Input { scope: "", dcs, cluster, limits: Limits { backup_age: DEFAULT_MAX_BACKUP_AGE } };
+        let input =
+            &Input { ctl: Ctl::new("", None), dcs, cluster, limits: Limits { backup_age: DEFAULT_MAX_BACKUP_AGE } };
         let primaries: Vec<_> = cluster.members.iter().filter(|member| member.is_primary()).collect();
         let leader = match primaries[..] {
             [_, _, ..] => Err(Outage::SeveralPrimaries(join(primaries.iter().map(|member| member.name.as_str())))),

@@ -24,32 +24,30 @@ pub fn backups(input: &Input<'_>, findings: &mut Findings) -> String {
     let age = data::backups(input, running, findings);
     for problem in Problem::ALL {
         let Some(message) = problem.text(&tasks) else { continue };
-        let cure = pgbackrest_remedy(&message).filter(|_| problem == Problem::NotRestorable);
-        findings
-            .add_as_event(problem.code(), message)
-            .hint(cure.unwrap_or_else(|| problem.remedy(&tasks, input.scope)));
+        let cure = pgbackrest_remedy(&message, input.ctl).filter(|_| problem == Problem::NotRestorable);
+        findings.add_as_event(problem.code(), message).hint(cure.unwrap_or_else(|| problem.remedy(&tasks, input.ctl)));
     }
     if let Some(why) = tasks.check.as_ref().and_then(|check| check.lost_backup.as_ref()) {
-        let hint = format!("to see what can be restored: tamadactl backups {}", input.scope);
+        let hint = format!("to see what can be restored: {}", input.ctl.command("backups"));
         findings
             .add(Severity::Note, Code::BackupDamaged, format!("an older backup cannot be restored: {why}"))
             .hint(hint);
     }
     let now = tamada_os::clock::now().wall;
     for task in Task::ALL {
-        let (state, command) = (&tasks[task], command(task, input.scope));
+        let (state, command) = (&tasks[task], command(task, input.ctl));
         let due = state.request.as_ref().map(|request| request.at).or(state.schedule.as_ref().map(|it| it.next));
         let due = due.map(|due| due.max(tasks.keep_until.filter(|_| task == Task::Expire).unwrap_or(due)));
         let may_run = input.cluster.settings.standby_cluster.is_none() && !tasks.is_stanza_withheld();
         let is_waiting = state.running.is_none() && may_run;
         if let Some(message) = failure(&tasks, task) {
-            let hint = failure_hint(&tasks, task, input.scope) + &input.caveat(tamada_model::Action::Backup);
+            let hint = failure_hint(&tasks, task, input.ctl) + &input.caveat(tamada_model::Action::Backup);
             findings.add_as_event(failure_code(task), message).hint(hint);
         } else if let Some(due) = due.filter(|due| is_waiting && now.seconds_from(*due) > OVERDUE_SECONDS) {
             let hint = match task == Task::Expire {
                 true if tasks[Task::Verify].failure().is_some() => EXPIRY_WAITS.to_owned(),
                 true => "it waits for restores, clones and verifications; see tamadactl list and backups".to_owned(),
-                false => format!("tamadactl {command} shows what it waits for"),
+                false => format!("{command} shows what it waits for"),
             };
             let message = format!("the {} has been due since {}", task.noun(), minute(due));
             findings.warn(Code::BackupTaskOverdue, message).hint(hint);
@@ -67,13 +65,14 @@ pub fn not_configured(input: &Input<'_>, findings: &mut Findings) {
     let code = Code::BackupsNotConfigured;
     if lacks_backups(input) == Some(true) {
         let hint = format!(
-            "tamadactl backups setup {} --repo DIRECTORY; if you take snapshots or dumps instead, add --ignore {code}",
-            input.scope
+            "{} --repo DIRECTORY; if you take snapshots or dumps instead, add --ignore {code}",
+            input.ctl.command("backups setup")
         );
         let message = "there are no backups, and a replica repeats every mistake, such as a dropped table";
         findings.warn(code, message).hint(hint);
     } else {
-        let message = "the age of the last backup is unknown; to set backups up, run tamadactl backups setup";
+        let setup = input.ctl.bare("backups setup");
+        let message = format!("the age of the last backup is unknown; to set backups up, run {setup}");
         findings.add(Severity::Note, code, message);
     }
 }
@@ -104,7 +103,7 @@ fn copies(input: &Input<'_>, findings: &mut Findings) {
         };
         let goal =
             if copy.has_failed() { "fix the cause and restore it again; or to forget it" } else { "to remove it now" };
-        let hint = format!("{goal}: tamadactl pitr {} --discard", input.scope);
+        let hint = format!("{goal}: tamadactl pitr {} --discard", input.ctl.scope);
         findings.add(Severity::Note, Code::RestoredCopy, message).on(name).hint(hint);
     }
 }

@@ -35,7 +35,7 @@ fn describe(ChecksumFailures { database, count, last_at, .. }: &ChecksumFailures
 /// A member's data is discarded only in favor of a leader without failures: it may have the only good copy of a page.
 fn cure(input: &Input<'_>, name: &str, members: &[(&str, &Checksums)]) -> String {
     let intact = || members.iter().filter(|(_, it)| it.failures.is_empty()).map(|(name, _)| *name);
-    let reinit = format!("tamadactl reinit {} {}{}", input.scope, shell_word(name), input.caveat(Action::Reinit));
+    let reinit = format!("{} {}{}", input.ctl.command("reinit"), shell_word(name), input.caveat(Action::Reinit));
     if let Some((leader, checksums)) =
         members.iter().find(|(other, it)| input.is_leader(other) && it.failures.is_empty())
     {
@@ -51,9 +51,9 @@ fn cure(input: &Input<'_>, name: &str, members: &[(&str, &Checksums)]) -> String
     }
     match intact().find(|other| input.can_lead(other)) {
         Some(other) => format!(
-            "If {other} can read the relation that PostgreSQL's log names, this loses nothing: tamadactl switchover {} \
-             --candidate {}; then: {reinit}",
-            input.scope,
+            "If {other} can read the relation that PostgreSQL's log names, this loses nothing: {} --candidate {}; \
+             then: {reinit}",
+            input.ctl.command("switchover"),
             shell_word(other)
         ),
         None => format!("No possible leader is known to be intact; switch over if you can bring one back. {REPAIR}"),

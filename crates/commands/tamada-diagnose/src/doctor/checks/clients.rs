@@ -30,9 +30,10 @@ fn access(member: &Diagnosed) -> Result<Access<'_>, Unread> {
 }
 
 pub fn clients(input: &Input<'_>, findings: &mut Findings) -> String {
+    let [add, list] = ["hba add", "hba list"].map(|verb| input.ctl.bare(verb));
     let mut members = input.each(findings, access);
     if members.len() == input.cluster.members.len() {
-        other_networks(&members, findings);
+        other_networks(input, &members, findings);
     }
     members.retain(|(name, _)| input.can_lead(name));
     let hiding: Vec<_> = members.iter().filter(|(_, one)| one.source.hides_dynamic).map(|(name, _)| *name).collect();
@@ -44,12 +45,11 @@ pub fn clients(input: &Input<'_>, findings: &mut Findings) -> String {
         );
         let hint = match hiding.len() == input.cluster.members.len() {
             true => format!(
-                "drop that list with tamadactl edit-config {} -s postgresql.pg_hba=null, then {MOVE_RULES}, and add the \
-                 rules with tamadactl hba add",
-                input.scope
+                "drop that list with {} -s postgresql.pg_hba=null, then {MOVE_RULES}, and add the rules with {add}",
+                input.edit_config()
             ),
             // Another member may depend on the dynamic list.
-            false => format!("give those files the rules of tamadactl hba list, then {MOVE_RULES}"),
+            false => format!("give those files the rules of {list}, then {MOVE_RULES}"),
         };
         findings.warn(Code::HbaOverridden, message).on_members(&hiding).hint(hint);
     }
@@ -75,10 +75,11 @@ pub fn clients(input: &Input<'_>, findings: &mut Findings) -> String {
         let message =
             format!("a failover would change who may connect: compared with {first}, {}", differences.join("; "));
         let hint = match members.iter().any(|(_, one)| one.source.is_local) {
-            true => format!("make the lists alike and reload. To use tamadactl hba add from then on, {MOVE_RULES}"),
-            false => "make the files alike and reload, or keep one list as postgresql.pg_hba of the dynamic \
-                      configuration; see tamadactl hba list"
-                .to_owned(),
+            true => format!("make the lists alike and reload. To use {add} from then on, {MOVE_RULES}"),
+            false => format!(
+                "make the files alike and reload, or keep one list as postgresql.pg_hba of the dynamic configuration; \
+                 see {list}"
+            ),
         };
         findings.warn(Code::HbaDiffers, message).on_members(&names).hint(hint);
     }
@@ -86,7 +87,7 @@ pub fn clients(input: &Input<'_>, findings: &mut Findings) -> String {
 }
 
 /// Only the rule that `tamada init` once wrote counts, and only when every agent knows the address that replaces it.
-fn other_networks(members: &[(&str, Access<'_>)], findings: &mut Findings) {
+fn other_networks(input: &Input<'_>, members: &[(&str, Access<'_>)], findings: &mut Findings) {
     let [old, new] = ["samenet", "{subnets}"].map(|address| format!("hostssl all all {address} scram-sha-256"));
     let (mut names, mut networks) = (Vec::new(), BTreeSet::new());
     for (name, access) in members {
@@ -99,10 +100,9 @@ fn other_networks(members: &[(&str, Access<'_>)], findings: &mut Findings) {
     if !names.is_empty() {
         let networks = Vec::from_iter(networks).join(", ");
         let message = format!("the rule '{old}' also admits {networks}, where the cluster has no address");
-        let hint = format!(
-            "add a rule for each of your clients there, then run: sudo tamadactl hba add '{new}' && sudo tamadactl hba \
-             remove '{old}'"
-        );
+        let [add, remove] = ["hba add", "hba remove"].map(|verb| input.ctl.bare(verb));
+        let hint =
+            format!("add a rule for each of your clients there, then run: sudo {add} '{new}' && sudo {remove} '{old}'");
         findings.warn(Code::HbaAdmitsOtherNetwork, message).on_members(&names).hint(hint);
     }
 }

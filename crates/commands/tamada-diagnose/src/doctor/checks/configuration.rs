@@ -18,9 +18,9 @@ pub fn timing(input: &Input<'_>, findings: &mut Findings) -> String {
     if !input.cluster.adjustments.is_empty() {
         let message = format!("members run with {in_force}: {}", input.cluster.adjustments.join("; "));
         let hint = format!(
-            "raise ttl, or store these values: tamadactl edit-config {} -s ttl={ttl} -s loop_wait={loop_wait} -s \
+            "raise ttl, or store these values: {} -s ttl={ttl} -s loop_wait={loop_wait} -s \
              retry_timeout={retry_timeout}",
-            input.scope
+            input.edit_config()
         );
         findings.warn(Code::TimingAdjusted, message).hint(hint);
     }
@@ -73,13 +73,13 @@ fn replaced_files(input: &Input<'_>, member: &MemberFacts, findings: &mut Findin
     let (name, Ok(Ok(host))) = (member.name.as_str(), member.diagnostics.as_ref().map(host)) else { return };
     let (subject, files, hint) = if !host.replaced_in_agent.is_empty() {
         let hint = format!(
-            "on one host at a time, run sudo systemctl restart tamada; on the leader, first tamadactl switchover {}. \
-             Restart tamada-router and tamada-pgbouncer on the application hosts that were updated too",
-            input.scope
+            "on one host at a time, run sudo systemctl restart tamada; on the leader, first {}. Restart tamada-router \
+             and tamada-pgbouncer on the application hosts that were updated too",
+            input.ctl.command("switchover")
         );
         ("the agent", &host.replaced_in_agent, hint)
     } else if !host.replaced_in_postgres.is_empty() && !member.key.pending_restart {
-        ("PostgreSQL", &host.replaced_in_postgres, format!("tamadactl restart {} --rolling --all", input.scope))
+        ("PostgreSQL", &host.replaced_in_postgres, input.ctl.command("restart") + " --rolling --all")
     } else {
         return;
     };
@@ -135,11 +135,8 @@ pub fn settings(input: &Input<'_>, findings: &mut Findings) -> String {
         if let Some(error) = facts.restricted.as_ref().and_then(|restricted| restricted.rejected_reload.as_ref()) {
             let error = error.lines().collect::<Vec<_>>().join("; ");
             let message = format!("{name} rejected its last reload, and runs with the previous configuration: {error}");
-            let hint = format!(
-                "correct the file before the agent restarts, then: tamadactl reload {} {}",
-                input.scope,
-                shell_word(name)
-            );
+            let reload = input.ctl.command("reload");
+            let hint = format!("correct the file before the agent restarts, then: {reload} {}", shell_word(name));
             findings.warn(Code::ReloadRejected, message).on(name).hint(hint);
         }
         for text in facts.restricted.iter().flat_map(|restricted| &restricted.ignored_settings) {
@@ -157,7 +154,7 @@ pub fn settings(input: &Input<'_>, findings: &mut Findings) -> String {
     }
     untested_versions(input, findings);
     halved_locks(input, findings);
-    let edit = format!("tamadactl edit-config {}", input.scope);
+    let (edit, show) = (input.edit_config(), input.ctl.command("show-config"));
     for ((item, reason), names) in unapplied {
         let message = match item {
             None => format!("{} could not apply {reason}", names.join(", ")),
@@ -179,10 +176,8 @@ pub fn settings(input: &Input<'_>, findings: &mut Findings) -> String {
     }
     for (text, names) in ignored {
         let message = format!("{}: {text}", names.join(", "));
-        let hint = format!(
-            "tamadactl show-config {} --effective {}; to remove a key from the dynamic configuration: {edit} -s KEY=",
-            input.scope, names[0]
-        );
+        let hint =
+            format!("{show} --effective {}; to remove a key from the dynamic configuration: {edit} -s KEY=", names[0]);
         findings.warn(Code::SettingIgnored, message).on_members(&names).hint(hint);
     }
     let passed = "no member ignores a key or has failed to apply one";
@@ -210,9 +205,7 @@ fn halved_locks(input: &Input<'_>, findings: &mut Findings) {
             "{PARAMETER} is below {DEFAULT_IN_19}, the default of PostgreSQL 19, which needs twice the value for the \
              same number of locks"
         );
-        let scope = input.scope;
-        let hint =
-            format!("tamadactl edit-config {scope} -p {PARAMETER}={DEFAULT_IN_19}, then {}", input.rolling_restart());
+        let hint = format!("{} -p {PARAMETER}={DEFAULT_IN_19}, then {}", input.edit_config(), input.rolling_restart());
         findings.warn(Code::LocksHalved, message).on_members(&names).hint(hint);
     }
 }
@@ -237,9 +230,9 @@ pub fn access(input: &Input<'_>, findings: &mut Findings) -> String {
     if !members.is_empty() && members.iter().all(|(_, restricted)| restricted.api_is_public) {
         let message = "any client of the REST API can read the configuration, the access rules and the events";
         let hint = format!(
-            "give the password to your scripts that read more than health checks and metrics, and run: tamadactl \
-             edit-config {} --force -s private_api=true",
-            input.scope
+            "give the password to your scripts that read more than health checks and metrics, and run: {} --force -s \
+             private_api=true",
+            input.edit_config()
         );
         findings.warn(Code::RestApiPublic, message).hint(hint);
     }

@@ -21,12 +21,11 @@ pub fn report_unread(input: &Input<'_>, findings: &mut Findings, name: &str, unr
 }
 
 pub fn cure(input: &Input<'_>, name: &str) -> String {
-    let reinit = format!("tamadactl reinit {} {}", input.scope, tamada_model::shell_word(name));
+    let reinit = format!("{} {}", input.ctl.command("reinit"), tamada_model::shell_word(name));
     match input.is_leader(name) {
         true => format!(
-            "if a standby is intact, promote it: tamadactl failover {} --candidate NAME, and then {reinit}; otherwise \
-             restore a backup",
-            input.scope
+            "if a standby is intact, promote it: {} --candidate NAME, and then {reinit}; otherwise restore a backup",
+            input.ctl.command("failover")
         ),
         false => format!("if the leader is intact: {reinit}"),
     }

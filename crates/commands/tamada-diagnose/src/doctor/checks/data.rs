@@ -53,7 +53,7 @@ pub fn archiving(input: &Input<'_>, findings: &mut Findings) -> String {
         let trial = member.and_then(|member| archive_trial(input, member)?.ok());
         let hint = if let Some(cause) = cause {
             format!("the agent holds the WAL back; follow the hint for {}", cause.text())
-        } else if let Some(remedy) = trial.and_then(|trial| pgbackrest_remedy(&trial.detail)) {
+        } else if let Some(remedy) = trial.and_then(|trial| pgbackrest_remedy(&trial.detail, input.ctl)) {
             remedy
         } else if server.failed_archive.is_none() {
             format!("if one archive_command has run on {name} for minutes, end it; PostgreSQL then repeats it")
@@ -132,7 +132,7 @@ fn after_promotion<'a>(input: &Input<'a>, findings: &mut Findings) -> Vec<&'a st
                     hint = format!("{hint}. Also {ADD_SECTION}");
                 }
                 let message = format!("{name} could not archive WAL as the leader: {detail}");
-                findings.warn(Code::ArchivingWouldFail, message).on(name).pgbackrest_remedy_or(hint);
+                findings.warn(Code::ArchivingWouldFail, message).on(name).pgbackrest_remedy_or(input.ctl, hint);
             }
         }
     }
@@ -156,12 +156,13 @@ pub fn backups(input: &Input<'_>, running: Option<String>, findings: &mut Findin
             Ok(Repository::Unreadable(error)) if replica_cannot_archive(input, member) => {
                 let message = format!("{name} cannot list backups, and could not archive WAL as the leader: {error}");
                 let hint = format!("{name} needs pgBackRest, with the same repository, stanza and keys as the leader");
-                findings.warn(Code::BackupRepositoryUnusable, message).on(name).pgbackrest_remedy_or(hint);
+                findings.warn(Code::BackupRepositoryUnusable, message).on(name).pgbackrest_remedy_or(input.ctl, hint);
             }
             Ok(Repository::Unreadable(error)) => findings
                 .warn(Code::BackupRepositoryUnusable, format!("{name} cannot list backups: {error}"))
                 .on(name)
                 .pgbackrest_remedy_or(
+                    input.ctl,
                     "correct backup.pgbackrest or pgBackRest's own configuration; test with pgbackrest check",
                 ),
             Ok(Repository::Read { stanza, system_id, last_backup_age }) => {
@@ -169,8 +170,11 @@ pub fn backups(input: &Input<'_>, running: Option<String>, findings: &mut Findin
                     None => ages.push(*last_backup_age),
                     Some(ours) => {
                         let message = format!("the stanza {stanza} of {name} is for system {system_id}, not {ours}");
-                        let hint = "name this cluster's stanza; after pg_upgrade, run pgbackrest stanza-upgrade; if the \
-                                    cluster was restored from before an upgrade: tamadactl backups stanza --new NAME";
+                        let hint = format!(
+                            "name this cluster's stanza; after pg_upgrade, run pgbackrest stanza-upgrade; if the \
+                             cluster was restored from before an upgrade: {} --new NAME",
+                            input.ctl.bare("backups stanza")
+                        );
                         findings.add(Severity::Critical, Code::BackupRepositoryUnusable, message).on(name).hint(hint);
                     }
                 }
@@ -192,10 +196,10 @@ pub fn backups(input: &Input<'_>, running: Option<String>, findings: &mut Findin
     if !ages.is_empty() && newest.is_none_or(|age| *age > input.limits.backup_age) {
         let limit = rough_duration(input.limits.backup_age);
         let hint = match running {
-            Some(_) => "wait for it; tamadactl backups shows the progress".to_owned(),
+            Some(_) => format!("wait for it; {} shows the progress", input.ctl.bare("backups")),
             None => format!(
-                "run tamadactl backup, and check backup.schedule; with a repository host, take backups there. The \
-                 limit is {limit}"
+                "run {}, and check backup.schedule; with a repository host, take backups there. The limit is {limit}",
+                input.ctl.bare("backup")
             ),
         };
         findings.warn(Code::BackupTooOld, &message).hint(hint);
@@ -254,7 +258,7 @@ pub fn slots(input: &Input<'_>, findings: &mut Findings) -> String {
 
 /// Whether the consumer of one of the leader's slots has missed changes, or could in a failover.
 fn consumer(input: &Input<'_>, leader: &str, slot: &Slot, findings: &mut Findings) {
-    let (name, scope, settings) = (&slot.name, input.scope, &input.cluster.settings);
+    let (name, edit, settings) = (&slot.name, input.edit_config(), &input.cluster.settings);
     if let Some(text) = &slot.gap {
         let hint = "copy the consumer's data again, with a new slot: on a subscriber, DROP SUBSCRIPTION, empty its tables, \
                     and CREATE SUBSCRIPTION. This finding ends when the slot is dropped";
@@ -271,7 +275,7 @@ fn consumer(input: &Input<'_>, leader: &str, slot: &Slot, findings: &mut Finding
                     .to_owned()
             }
             false => format!(
-                "in a synchronous mode on PostgreSQL 17.7, 18.1 or later: tamadactl edit-config {scope} -s \
+                "in a synchronous mode on PostgreSQL 17.7, 18.1 or later: {edit} -s \
                  manage_synchronized_standby_slots=true"
             ),
         };
@@ -283,7 +287,7 @@ fn consumer(input: &Input<'_>, leader: &str, slot: &Slot, findings: &mut Finding
         )
     } else {
         let hint = format!(
-            "unless it is in ignore_slots, a limit on the WAL of slots lets it survive: tamadactl edit-config {scope} -s \
+            "unless it is in ignore_slots, a limit on the WAL of slots lets it survive: {edit} -s \
              max_slot_wal_keep_percent=25; or declare it under slots"
         );
         (format!("the logical slot {name} exists only on {leader}, and is lost when the leader changes"), hint)
@@ -300,11 +304,10 @@ fn blocked_consumers(input: &Input<'_>, name: &str, slots: &[String], findings: 
         slots.join(", ")
     );
     let hint = match input.cluster.settings.manage_synchronized_standby_slots {
-        true => format!("a synchronous standby is missing: tamadactl why {}", input.scope),
+        true => format!("a synchronous standby is missing: tamadactl why {}", input.ctl.scope),
         false => format!(
-            "correct the parameter, or in a synchronous mode: tamadactl edit-config {} -s \
-             manage_synchronized_standby_slots=true",
-            input.scope
+            "correct the parameter, or in a synchronous mode: {} -s manage_synchronized_standby_slots=true",
+            input.edit_config()
         ),
     };
     findings.warn(Code::SlotBlocksConsumers, message).on(name).hint(hint);

@@ -68,7 +68,7 @@ pub fn dcs(observed: &Observed, findings: &mut Findings) -> String {
                 "leave it off: a new node with its name takes its place after a minute of silence".to_owned()
             }
             (true, remedy) | (false, remedy @ Some(_)) => format!("{}; see {inspect}", remedy.unwrap_or(if_running)),
-            (false, None) if dcs.is_embedded() => host_hint::lost(host, true, keys, false),
+            (false, None) if dcs.is_embedded() => host_hint::lost(host, true, keys, false, observed.group),
             (false, None) => format!("start that node or repair the network to it; see {inspect}"),
         };
         let message = format!("DCS node {name}{}: {}; {count}", node.address, failure.unwrap_or(problem));

@@ -50,7 +50,7 @@ pub fn equivalence(input: &Input<'_>, findings: &mut Findings) -> String {
 
 /// A running server keeps the libraries and the list of locales with which it has started.
 fn cure(input: &Input<'_>, name: &str, code: Code, difference: &Difference, is_leaders: bool) -> String {
-    let restart = format!("tamadactl restart {} {}", input.scope, shell_word(name));
+    let restart = format!("{} {}", input.ctl.command("restart"), shell_word(name));
     if code == Code::CollationDiffers && is_leaders {
         format!("give all members the same version of the library; then {REINDEX}")
     } else if code == Code::CollationDiffers {
@@ -80,8 +80,8 @@ fn cure(input: &Input<'_>, name: &str, code: Code, difference: &Difference, is_l
             None if difference.needs_preload => {
                 let rows = (difference.name == "timescaledb")
                     .then(|| format!(". For rows written meanwhile, see {TIMESCALEDB}"));
-                let rows = rows.unwrap_or_default();
-                format!("add the library to shared_preload_libraries with tamadactl edit-config; then {restart}{rows}")
+                let (edit, rows) = (input.ctl.bare("edit-config"), rows.unwrap_or_default());
+                format!("add the library to shared_preload_libraries with {edit}; then {restart}{rows}")
             }
             None if others.any(|other| other.key.equivalence.iter().flat_map(|it| &it.preloads).any(is_library)) => {
                 format!("{name} needs its package, and the library in shared_preload_libraries; then {restart}")

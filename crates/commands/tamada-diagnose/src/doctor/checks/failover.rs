@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 
 use tamada_model::{
-    CandidateRule, FastFailoverObstacle, OutdatedSync, PeerResponse, PeerStatus, Preference, Rank, ReferenceHistory,
-    Site, SyncState, SynchronousMode, host_and_port,
+    CandidateRule, Ctl, FastFailoverObstacle, OutdatedSync, PeerResponse, PeerStatus, Preference, Rank,
+    ReferenceHistory, Site, SyncState, SynchronousMode, host_and_port,
 };
 
 use super::{Input, Limits};
@@ -65,8 +65,8 @@ pub fn failover(input: &Input<'_>, findings: &mut Findings) -> String {
 }
 
 fn has_fast_failover(input: &Input<'_>, findings: &mut Findings) -> bool {
-    let (ClusterFacts { settings, keys, .. }, scope) = (input.cluster, input.scope);
-    let edit = |setting| format!("tamadactl edit-config {scope} -s {setting}");
+    let (ClusterFacts { settings, keys, .. }, scope) = (input.cluster, input.ctl.scope);
+    let edit = |setting| format!("{} -s {setting}", input.edit_config());
     let (reason, hint) = match settings.fast_failover_obstacle().or_else(|| keys.fast_failover_obstacle()) {
         None => return true,
         Some(FastFailoverObstacle::Off) => return false,
@@ -89,7 +89,8 @@ fn has_fast_failover(input: &Input<'_>, findings: &mut Findings) -> bool {
 
 /// The message of the finding `failover-impossible`.
 pub fn failover_obstacle(scope: &str, dcs: &DcsNodes, cluster: &ClusterFacts) -> Option<String> {
-    let input = Input { scope, dcs, cluster, limits: Limits { backup_age: DEFAULT_MAX_BACKUP_AGE } };
+    let input =
+        Input { ctl: Ctl::new(scope, None), dcs, cluster, limits: Limits { backup_age: DEFAULT_MAX_BACKUP_AGE } };
     let leader = input.leader()?;
     successors(&input, leader, Race::Ordinary).err().map(|impossible| impossible.message(leader))
 }
@@ -108,7 +109,7 @@ pub fn winners<'a>(
     lost_site: Option<&Site>,
     race: Race,
 ) -> Result<Vec<&'a MemberFacts>, Impossible> {
-    let (scope, cluster) = (input.scope, input.cluster);
+    let (scope, cluster) = (input.ctl.scope, input.cluster);
     if cluster.settings.pause {
         return Err(Impossible::new("the cluster is paused".into(), input.pause_hint()));
     }
@@ -202,7 +203,7 @@ fn check_votes(input: &Input<'_>, sync: Option<&SyncState>, survivors: &[&Member
         return Ok(());
     }
     let reason = format!("quorum commit needs {needed} of the synchronous standbys, and {voters} can take part");
-    Err(Impossible::new(reason, format!("tamadactl why {}", input.scope)))
+    Err(Impossible::new(reason, format!("tamadactl why {}", input.ctl.scope)))
 }
 
 pub fn host_of(address: &str) -> Option<String> {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tamada_model::Ctl;
 use tamada_wire::diagnostics::{Login, Verdict};
 
 use super::{Input, hba_source, trials};
@@ -44,7 +45,7 @@ pub fn logins(input: &Input<'_>, findings: &mut Findings) -> String {
                 let message = format!("{described}; a standby needs that to stream or to rejoin");
                 let grants = BTreeSet::from_iter(logins.iter().filter_map(|(_, login)| login.grant.as_deref()));
                 let hint = match grants.is_empty() {
-                    true => cure(verdict, &purposes),
+                    true => cure(verdict, &purposes, input.ctl),
                     false => format!("on the primary, run: {}", Vec::from_iter(grants).join("; ")),
                 };
                 findings.warn(Code::LoginFails, message).on_members(&names).hint(hint);
@@ -83,7 +84,7 @@ fn describe(logins: &[(&str, &Login)]) -> String {
     parts.collect::<Vec<_>>().join("; ")
 }
 
-pub(super) fn cure(verdict: Verdict, purposes: &BTreeSet<&str>) -> String {
+pub(super) fn cure(verdict: Verdict, purposes: &BTreeSet<&str>, ctl: Ctl<'_>) -> String {
     let each = |cure: fn(&str) -> String| purposes.iter().map(|purpose| cure(purpose)).collect::<Vec<_>>().join("; ");
     let rotate = each(|purpose| match purpose {
         // An agent needs this login to rotate a password.
@@ -100,9 +101,11 @@ pub(super) fn cure(verdict: Verdict, purposes: &BTreeSet<&str>) -> String {
              password_file named there, and reload",
             if purposes.contains("superuser") { "" } else { "if the password has expired or was changed in SQL: " }
         ),
-        Verdict::NotAdmitted => "check that the role exists and has LOGIN, and admit it from every member: see \
-                                 tamadactl hba list, or postgresql.pg_hba if it is in the hosts' files"
-            .to_owned(),
+        Verdict::NotAdmitted => format!(
+            "check that the role exists and has LOGIN, and admit it from every member: see {}, or postgresql.pg_hba if \
+             it is in the hosts' files",
+            ctl.bare("hba list")
+        ),
         Verdict::NotPrivileged => "on the primary, grant the privilege that the error names".to_owned(),
         Verdict::ServerError => {
             "correct the quoted error on the member that returns it; see its PostgreSQL log".to_owned()

@@ -13,7 +13,7 @@ use crate::upgrade::interrupting;
 use crate::{host_hint, tls_hint};
 
 pub fn states(input: &Input<'_>, findings: &mut Findings) -> String {
-    let (scope, keys) = (input.scope, &input.cluster.keys);
+    let (scope, keys) = (input.ctl.scope, &input.cluster.keys);
     if keys.members.is_empty() {
         findings
             .add(Severity::Critical, Code::NoMembers, format!("the DCS lists no member of a cluster named {scope}"))
@@ -33,8 +33,8 @@ pub fn states(input: &Input<'_>, findings: &mut Findings) -> String {
     for name in keys.members.keys().filter(|name| keys.data_state(name) == DataState::MissedUpgrade) {
         let message = format!("{name} {}, and stays stopped", DataState::MissedUpgrade.describe());
         let hint = format!(
-            "tamadactl why {scope} says whether its agent will clone it; to discard its data now: tamadactl reinit \
-             {scope} {}{}",
+            "tamadactl why {scope} says whether its agent will clone it; to discard its data now: {} {}{}",
+            input.ctl.command("reinit"),
             shell_word(name.as_str()),
             input.caveat(Action::Reinit)
         );
@@ -42,10 +42,9 @@ pub fn states(input: &Input<'_>, findings: &mut Findings) -> String {
     }
     for (name, entry) in keys.lost_members() {
         let since = entry.lost_since.map(|at| format!(" since {}", ZonedTime::utc(at).format(super::hosts::DATE)));
-        findings
-            .warn(Code::MemberAbsent, format!("{name} is absent{}", since.unwrap_or_default()))
-            .on(name.as_str())
-            .hint(host_hint::lost(name.as_str(), input.dcs.is_embedded(), Some(keys), input.cluster.settings.pause));
+        let (name, is_paused) = (name.as_str(), input.cluster.settings.pause);
+        let hint = host_hint::lost(name, input.dcs.is_embedded(), Some(keys), is_paused, input.ctl.group);
+        findings.warn(Code::MemberAbsent, format!("{name} is absent{}", since.unwrap_or_default())).on(name).hint(hint);
     }
     // A member that the roster lacks is known by its slot, which the leader keeps for `member_slots_ttl`.
     let listed: Vec<_> = keys.lost_members().map(|(name, _)| name).chain(keys.removed_members()).collect();
@@ -220,7 +219,7 @@ pub fn network(input: &Input<'_>, findings: &mut Findings) -> String {
     let members = input.each(findings, facts);
     let links = members.iter().map(|(name, facts)| (*name, &facts.peers[..]));
     if let Some(leader) = input.leader().filter(|leader| matches!(leader.status, PeerResponse::Answered(_)))
-        && let Some(closed) = crate::closed_port::find(input.scope, &input.cluster.keys, links)
+        && let Some(closed) = crate::closed_port::find(input.ctl, &input.cluster.keys, links)
     {
         findings.add(Severity::Critical, closed.code, closed.cause).on(leader.name.as_str()).hint(closed.hint);
     }

@@ -98,14 +98,14 @@ fn is_transient(name: &str) -> bool {
 
 fn parameters(input: &Input<'_>, member: &MemberFacts, server: &Server, uses_pg_rewind: bool) -> Vec<Unmet> {
     let value = |name: &str| server.parameters.get(name).map_or("", String::as_str);
-    let (scope, mut found) = (input.scope, Vec::new());
+    let (edit, mut found) = (input.edit_config(), Vec::new());
     let reloaded = "; or correct it in the member's file, or with ALTER SYSTEM RESET, if it is set there";
     let restarted = format!(", then {}", input.rolling_restart());
     let mut add = |status, setting: &'static str, effect: &str, wanted: &str, then: &str| {
         // `restart-pending` has the rest of the cure.
         if !member.key.pending_restart_reason.contains_key(setting) {
             let message = format!("{setting} is {}, so {effect}", value(setting));
-            let hint = format!("tamadactl edit-config {scope} -p {setting}={wanted}{then}");
+            let hint = format!("{edit} -p {setting}={wanted}{then}");
             found.push(Unmet { status, code: Code::ParameterUnsafe, setting, message, hint });
         }
     };

@@ -44,20 +44,21 @@ pub fn check(input: &Input<'_>, findings: &mut Findings) {
 
 /// Both cures store the passphrase as a secret of the cluster, so a cluster without `secrets.key` is left out.
 fn encryption(input: &Input<'_>, sealed: &Sealed, findings: &mut Findings) {
-    let (scope, leader) = (input.scope, input.leader().filter(|leader| key_id(leader, Name::Passphrase).is_some()));
+    let (scope, leader) = (input.ctl.scope, input.leader().filter(|leader| key_id(leader, Name::Passphrase).is_some()));
     let config = input.cluster.keys.config.as_ref();
     match leader.and_then(|leader| status(leader)?.encrypts_backups) {
         Some(true) if sealed.key_id(Name::Passphrase).is_none() => {
             let message = "no backup can be restored without the passphrase, which may exist only on the hosts";
             findings.warn(Code::PassphraseUnconfirmed, message).hint(format!(
-                "keep {scope}/ca off the hosts, and run from there: ssh HOST sudo tamadactl backups passphrase {scope} \
-                 <{scope}/ca/backup-passphrase"
+                "keep {scope}/ca off the hosts, and run from there: ssh HOST sudo {} <{scope}/ca/backup-passphrase",
+                input.ctl.command("backups passphrase")
             ));
         }
         Some(false) if config.is_some_and(|config| may_encrypt(&config.value)) => {
             findings.warn(Code::BackupsUnencrypted, "the backups are not encrypted").hint(format!(
-                "move to an empty repository: tamadactl backups setup {scope} --repo NEW --encrypt; or accept that: \
-                 tamadactl edit-config {scope} -s backup.encrypted=false"
+                "move to an empty repository: {} --repo NEW --encrypt; or accept that: {} -s backup.encrypted=false",
+                input.ctl.command("backups setup"),
+                input.edit_config()
             ));
         }
         Some(_) | None => {}

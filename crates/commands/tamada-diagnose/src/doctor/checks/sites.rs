@@ -62,7 +62,7 @@ pub fn sites(input: &Input<'_>, findings: &mut Findings) -> String {
 fn ineffective_settings(input: &Input<'_>, findings: &mut Findings) {
     let ClusterFacts { settings, keys, .. } = input.cluster;
     let mut report = |message: &str| {
-        findings.warn(Code::SettingIgnored, message).hint(format!("tamadactl edit-config {}", input.scope));
+        findings.warn(Code::SettingIgnored, message).hint(input.edit_config());
     };
     match &settings.preferred_leader {
         Some(name) if !keys.has_member(name) => {
@@ -123,11 +123,7 @@ fn dcs_majority(input: &Input<'_>, sites: &BTreeSet<&Site>, findings: &mut Findi
                 Code::SiteMissing,
                 format!("the DCS voter {name} is assumed to have a site of its own"),
             )
-            .hint(format!(
-                "tamadactl edit-config {} -s {}",
-                input.scope,
-                shell_word(&format!("voter_sites.SITE=[{name}]"))
-            ));
+            .hint(format!("{} -s {}", input.edit_config(), shell_word(&format!("voter_sites.SITE=[{name}]"))));
     }
     for &site in sites {
         let left = voters.iter().filter(|voter| voter.problem.is_none() && site_of(input, voter) != Some(site)).count();

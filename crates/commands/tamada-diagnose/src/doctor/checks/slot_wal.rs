@@ -53,9 +53,9 @@ fn lost_logical(input: &Input<'_>, member: &str, name: &str, renewal: &str, find
     let mut hint = format!("stop the consumer; on {member}, run {renewal}; then copy the consumer's data again");
     if input.cluster.settings.permanent_slots.contains_key(name) {
         hint = format!(
-            "{hint}. Each standby restarts to get its copy of the new slot. If the slot is not needed: \
-             tamadactl edit-config {} -s slots.{name}=null",
-            input.scope
+            "{hint}. Each standby restarts to get its copy of the new slot. If the slot is not needed: {} -s \
+             slots.{name}=null",
+            input.edit_config()
         );
     }
     findings.add(Severity::Critical, Code::SlotLost, message).on(member).about(name).hint(hint);
@@ -131,7 +131,7 @@ fn of_member(input: &Input<'_>, slot: &str) -> Option<String> {
 fn how_to_drop(input: &Input<'_>, member: &str, Slot { name, active, .. }: &Slot) -> String {
     let settings = &input.cluster.settings;
     let stop = if *active { "stop the consumer and " } else { "" };
-    let edit = format!("tamadactl edit-config {} -s slots.{name}=null", input.scope);
+    let edit = format!("{} -s slots.{name}=null", input.edit_config());
     let original = input.leader().filter(|_| !settings.pause && is_copy(input, name));
     let sql =
         format!("on {}: SELECT pg_drop_replication_slot('{name}')", original.map_or(member, |it| it.name.as_str()));

@@ -15,7 +15,7 @@ pub fn code(own: &Ownership) -> Code {
 pub fn ownership(input: &Input<'_>, tasks: &BackupTasks, findings: &mut Findings) {
     let Some(own) = backups::ownership(&input.cluster.keys, tasks) else { return };
     if let Some(conflict) = own.conflict() {
-        findings.add_as_event(code(own), conflict).hint(own.remedy(input.scope));
+        findings.add_as_event(code(own), conflict).hint(own.remedy(input.ctl));
     } else if let Some(error) = &own.owner_error {
         let message = format!("archiving waits until the stanza's owner is known: {error}");
         findings.warn(code(own), message).hint("fix the cause; pg_wal grows until then");
@@ -35,11 +35,8 @@ pub fn ownership(input: &Input<'_>, tasks: &BackupTasks, findings: &mut Findings
 pub fn isolation(input: &Input<'_>, findings: &mut Findings) {
     if input.cluster.keys.config.as_ref().is_some_and(|config| tamada_config::restored::is_isolated(&config.value)) {
         let message = "this cluster is an isolated copy: it runs no subscription, job or parallel query";
-        let hint = format!(
-            "once those cannot reach production: tamadactl edit-config {} -s isolated=null; {}",
-            input.scope,
-            input.rolling_restart()
-        );
+        let (edit, restart) = (input.edit_config(), input.rolling_restart());
+        let hint = format!("once those cannot reach production: {edit} -s isolated=null; {restart}");
         findings.add(Severity::Note, Code::Isolated, message).hint(hint);
     }
 }

@@ -6,10 +6,11 @@ use super::Input;
 use crate::doctor::finding::{Code, Findings};
 
 pub fn subscriptions(input: &Input<'_>, findings: &mut Findings) {
-    let (Some(config), scope) = (&input.cluster.keys.config, input.scope) else { return };
+    let Some(config) = &input.cluster.keys.config else { return };
+    let (edit, start) = (input.edit_config(), input.ctl.command("start-jobs"));
     let hold = subscriptions::hold(&config.value);
     if !hold.is_empty() {
-        let hint = format!("correct what would do harm to the restored data; then: tamadactl start-jobs {scope}");
+        let hint = format!("correct what would do harm to the restored data; then: {start}");
         findings.warn(Code::JobsOnHold, format!("{} have been on hold since a restore", hold.work())).hint(hint);
     }
     for (oid, Record { name, database, lost, restored, .. }) in subscriptions::records(&config.value) {
@@ -24,7 +25,7 @@ pub fn subscriptions(input: &Input<'_>, findings: &mut Findings) {
         );
         let hint = format!(
             "copy its data again: DROP SUBSCRIPTION, TRUNCATE its tables, and CREATE SUBSCRIPTION; or accept the data \
-             as it is: tamadactl edit-config {scope} -s subscriptions.{oid}=null"
+             as it is: {edit} -s subscriptions.{oid}=null"
         );
         findings.warn(Code::SubscriptionGap, message).about(&oid.to_string()).hint(hint);
     }

@@ -137,6 +137,7 @@ impl Case {
         let nodes = NAMES.map(|name| DcsNode { address: format!("http://{name}:2379"), ..DcsNode::default() }).into();
         Self(Observed {
             scope: "main".to_owned(),
+            group: None,
             dcs: DcsNodes { lists_voters: true, nodes, ..DcsNodes::default() },
             cluster: Ok(ClusterFacts { keys, settings: Settings::default(), adjustments: Vec::new(), members }),
             without_dcs: None,

@@ -23,12 +23,12 @@ pub fn progress(input: &Input<'_>, findings: &mut Findings) {
         None if phase.is_active() => findings.add(Severity::Note, Code::Upgrade, message("is in progress")),
         None => findings.warn(Code::Upgrade, message("is not finalized")),
     };
-    finding.hint = next_step(&input.cluster.keys, upgrade, &format!("tamadactl upgrade {}", input.scope));
+    finding.hint = next_step(&input.cluster.keys, upgrade, &format!("tamadactl upgrade {}", input.ctl.scope));
 }
 
 fn left_to_do(input: &Input<'_>, findings: &mut Findings) {
     let Some(key) = &input.cluster.keys.upgrade else { return };
-    for (step, left, hint) in follow_ups(&key.value, &format!("tamadactl upgrade {}", input.scope)) {
+    for (step, left, hint) in follow_ups(&key.value, &format!("tamadactl upgrade {}", input.ctl.scope)) {
         let (status, code) = match step {
             FollowUp::Statistics => (Severity::Warning, Code::UpgradeStatistics),
             FollowUp::ExtensionUpdates => (Severity::Warning, Code::UpgradeExtensions),

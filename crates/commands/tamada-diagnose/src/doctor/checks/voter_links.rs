@@ -45,5 +45,5 @@ fn command(input: &Input<'_>, round_trip: f64) -> String {
     let retry_timeout = (round_trip * 6.0).ceil().max(retry_timeout.as_secs_f64());
     let for_the_lock = (round_trip * 18.0).ceil() + 1.0;
     let ttl = for_the_lock.max(ttl.as_secs_f64()).max(loop_wait.as_secs_f64() + 2.0 * retry_timeout);
-    format!("tamadactl edit-config {} -s ttl={ttl} -s retry_timeout={retry_timeout}", input.scope)
+    format!("{} -s ttl={ttl} -s retry_timeout={retry_timeout}", input.edit_config())
 }

@@ -41,14 +41,14 @@ pub(super) fn explain(reason: &Reason, view: &View<'_>) -> Option<Text> {
             .hint(format!(
             "correct scope or postgresql.data_dir, or move the data directory away to clone the leader. After pg_upgrade, \
              remove the old cluster from the DCS first (an embedded store needs `tamada voter` in place of each agent \
-             meanwhile): tamadactl remove {}",
-            view.me.scope
+             meanwhile): {}",
+            view.me.ctl().command("remove")
         )),
         Reason::StoppedWithForeignSystemId { theirs, ours } => why(system_ids(*theirs, *ours, view)).hint(format!(
             "correct postgresql.data_dir, or move the data directory away to clone the leader; or to delete that data, \
-             {}. After pg_upgrade, remove the old cluster from the DCS: tamadactl remove {}",
+             {}. After pg_upgrade, remove the old cluster from the DCS: {}",
             reinitialize(view),
-            view.me.scope
+            view.me.ctl().command("remove")
         )),
         Reason::ForeignSystemIdWhilePausedLeader => return changed_system_id(view),
         Reason::ReplicaInUninitializedCluster => why("only a primary can register an existing cluster in the DCS")
@@ -67,7 +67,7 @@ pub(super) fn explain(reason: &Reason, view: &View<'_>) -> Option<Text> {
 }
 
 fn waiting(missing: &Missing, view: &View<'_>) -> Text {
-    let remove = format!("tamadactl remove {}", view.me.scope);
+    let remove = view.me.ctl().command("remove");
     let start = || members_to_start(view).unwrap_or_else(|| "a member that has the data".into());
     match missing {
         // A backup is usually older than that member's data, so neither a restore nor a new cluster is offered.

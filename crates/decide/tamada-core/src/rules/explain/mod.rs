@@ -123,15 +123,15 @@ fn list<'n>(names: impl IntoIterator<Item = &'n MemberName>) -> String {
 
 fn reinitialize(view: &View<'_>) -> String {
     let caveat = view.cluster().map(|cluster| cluster.caveat(Action::Reinit, view.settings.pause)).unwrap_or_default();
-    format!("reinitialize this member: tamadactl reinit {} {}{caveat}", view.me.scope, view.me.name)
+    format!("reinitialize this member: {} {}{caveat}", view.me.ctl().command("reinit"), view.me.name)
 }
 
 fn resume(view: &View<'_>) -> String {
-    format!("when the maintenance is over: tamadactl resume {}", view.me.scope)
+    format!("when the maintenance is over: {}", view.me.ctl().command("resume"))
 }
 
 fn failover_to(candidate: &MemberName, view: &View<'_>) -> String {
-    format!("tamadactl failover {} --candidate {candidate}", view.me.scope)
+    format!("{} --candidate {candidate}", view.me.ctl().command("failover"))
 }
 
 fn ask(member: &MemberName, view: &View<'_>) -> String {

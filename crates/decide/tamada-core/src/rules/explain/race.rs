@@ -316,7 +316,7 @@ fn recover_archived(commits: &ArchivedCommits, view: &View<'_>) -> String {
     format!(
         "recover them, in place of this member's data: {}. A manual failover tries the replay once more, and gives up \
          the rest",
-        commits.recovery(&view.me.scope, &view.me.name)
+        commits.recovery(view.me.ctl(), &view.me.name)
     )
 }
 
@@ -324,7 +324,9 @@ fn recover_archived(commits: &ArchivedCommits, view: &View<'_>) -> String {
 fn after_restore(view: &View<'_>) -> String {
     let start = members_to_start(view).unwrap_or_else(|| "a member that has the later WAL".into());
     let otherwise = match view.me.has_backups {
-        true => "unless you mean to go back in time with `tamadactl pitr`, make a manual failover",
+        true => {
+            &format!("unless you mean to go back in time with `{}`, make a manual failover", view.me.ctl().bare("pitr"))
+        }
         false => "if a restore was meant to go back in time, confirm it with a manual failover",
     };
     format!("start {start}; or, {otherwise}{}", replay(view))

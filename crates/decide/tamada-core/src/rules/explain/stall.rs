@@ -38,12 +38,12 @@ fn manual_handover(check: &Overdue, missing_voters: Option<&str>, view: &View<'_
     let is_final =
         check.awaited.may_replicate() && left == Some(Duration::ZERO) && stall::remedy(check, view) != Remedy::Restart;
     let keeps_lock = view.has_lock() && view.state.demotion.is_none() && (left.is_none() || is_final);
-    let scope = &view.me.scope;
+    let [failover, resume] = ["failover", "resume"].map(|verb| view.me.ctl().command(verb));
     let start = members_to_start(view).map(|absent| format!("start {absent}, or ")).unwrap_or_default();
     if awaits_promotion(check, view) {
         return Some(format!(
-            "; to promote the standby with the most WAL, {start}accept a possible loss of commits: tamadactl failover \
-             {scope} --candidate NAME"
+            "; to promote the standby with the most WAL, {start}accept a possible loss of commits: {failover} \
+             --candidate NAME"
         ));
     }
     if check.awaited.may_replicate() && are_all_peers_stalled(view) {
@@ -51,18 +51,17 @@ fn manual_handover(check: &Overdue, missing_voters: Option<&str>, view: &View<'_
     }
     if let Some(voters) = missing_voters {
         return Some(format!(
-            "; for a failover, start or repair {voters}, or accept a possible loss of commits: tamadactl failover \
-             {scope} --candidate NAME"
+            "; for a failover, start or repair {voters}, or accept a possible loss of commits: {failover} \
+             --candidate NAME"
         ));
     }
     let resume = match view.settings.primary_stall_timeout.is_zero() || !view.settings.pause {
         true => String::new(),
-        false => format!("end the pause: tamadactl resume {scope}; or "),
+        false => format!("end the pause: {resume}; or "),
     };
     keeps_lock.then(|| {
         format!(
-            "; to replace this leader, {resume}{start}accept a possible loss of commits: tamadactl failover {scope} \
-             --candidate NAME"
+            "; to replace this leader, {resume}{start}accept a possible loss of commits: {failover} --candidate NAME"
         )
     })
 }

@@ -18,8 +18,8 @@ pub(super) fn missing(view: &View<'_>) -> Option<(Code, Text)> {
     };
     let otherwise = match view.settings.synchronous_mode_strict {
         true => format!(
-            "; or accept commits that only this member has: tamadactl edit-config {} -s synchronous_mode_strict=false",
-            view.me.scope
+            "; or accept commits that only this member has: {} -s synchronous_mode_strict=false",
+            view.me.ctl().command("edit-config")
         ),
         false => String::new(),
     };

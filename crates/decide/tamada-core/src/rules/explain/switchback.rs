@@ -22,11 +22,11 @@ pub(super) fn pending(code: Code, view: &View<'_>) -> Option<(Code, Text)> {
     let cause = match hold(target, view.settings, cluster, view.live().filter(|live| live.is_primary())?) {
         Some(Hold::Maintenance) => "a pause, a switchover request, a recovery or an upgrade comes first".to_owned(),
         _ if is_used_up => {
-            let (probation, scope) = (rough_duration(PROBATION), &view.me.scope);
+            let (probation, edit) = (rough_duration(PROBATION), view.me.ctl().command("edit-config"));
             let cause = format!(
                 "the switchback to {target} is not repeated, because the last one did not hold for {probation}"
             );
-            let hint = format!("to allow another, set switchback_after to 0 and back: tamadactl edit-config {scope}");
+            let hint = format!("to allow another, set switchback_after to 0 and back: {edit}");
             return Some((Code::SwitchbackSuspended, why(cause).hint(hint)));
         }
         Some(Hold::Unsupported(name)) => format!("{name} does not run with switchback_after"),
@@ -35,8 +35,8 @@ pub(super) fn pending(code: Code, view: &View<'_>) -> Option<(Code, Text)> {
         Some(Hold::Harm(harm)) => {
             let names = HarmName::list(cluster.harms(target).iter().filter_map(|harm| harm.name));
             let accept = names.map(|names| format!(" --accept {names}")).unwrap_or_default();
-            let (scope, candidate) = (&view.me.scope, shell_word(target.as_str()));
-            let hint = format!("to accept that, run: tamadactl switchover {scope} --candidate {candidate}{accept}");
+            let (switchover, candidate) = (view.me.ctl().command("switchover"), shell_word(target.as_str()));
+            let hint = format!("to accept that, run: {switchover} --candidate {candidate}{accept}");
             return Some((code, why(format!("the switchback to {target} waits: it {harm}")).hint(hint)));
         }
         Some(Hold::Candidate(obstacle)) => format!("it {obstacle}"),

@@ -74,7 +74,7 @@ fn locate(input: &Input<'_>, addresses: &PrimaryAddresses, findings: &mut Findin
                         addresses.key(ip)
                     ),
                 ),
-                None => ("have", missing_hint(&input.cluster.keys, input.scope, leader.as_str())),
+                None => ("have", missing_hint(&input.cluster.keys, input.ctl, leader.as_str())),
             };
             let message = format!("the leader {leader} does not {verb} the virtual IP {ip}{elsewhere}: {cause}");
             findings.add(Severity::Critical, Code::VipMissing, message).on(leader.as_str()).hint(hint);
