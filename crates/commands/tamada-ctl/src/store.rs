@@ -181,7 +181,8 @@ mod tests {
 
     fn nodes(responses: Vec<StoreStatus>, unreachable: &[&str]) -> NodeStatuses {
         let unreachable = unreachable.iter().map(|address| {
-            ((*address).to_owned(), Err(StoreError::Unreachable(format!("{address}: connection refused"))))
+            let why = tamada_raft::transport::Detail::at(address, "connection refused");
+            ((*address).to_owned(), Err(StoreError::Unreachable(why)))
         });
         let responses = responses.into_iter().map(|status| (status.address.clone(), Ok(status)));
         NodeStatuses::new(responses.chain(unreachable).collect(), Security::default())
@@ -224,6 +225,7 @@ mod tests {
         assert_eq!(nodes.problem_of("b:1").unwrap(), "it is cut off from the Raft leader");
         assert!(nodes.remedy_for("b:1").unwrap().contains("network"));
         assert_eq!((nodes.problem_of("c:1"), nodes.remedy_for("c:1")), (None, None));
+        assert_eq!(self::nodes(Vec::new(), &["d:1"]).problem_of("d:1").unwrap(), "connection refused");
     }
 
     #[test]

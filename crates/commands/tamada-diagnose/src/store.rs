@@ -140,7 +140,7 @@ impl NodeStatuses {
     /// The error of the first node that is reachable but refused the request.
     pub fn refusal(&self) -> Option<&str> {
         self.by_address.values().find_map(|result| match result {
-            Err(StoreError::Refused(reason)) => Some(reason.as_str()),
+            Err(StoreError::Refused(reason)) => Some(&**reason),
             Ok(_) | Err(StoreError::Unreachable(_)) => None,
         })
     }
@@ -157,8 +157,9 @@ impl NodeStatuses {
                 };
                 (!status.quorum).then(|| problem.to_owned())
             }
-            // Reads an error of the peer protocol, which is a text, only so that the address is not printed twice.
-            (None, Some(Err(error))) => Some(error.to_string().trim_start_matches(&format!("{address}: ")).to_owned()),
+            (None, Some(Err(StoreError::Unreachable(why) | StoreError::Refused(why)))) => {
+                Some(why.without_address().to_owned())
+            }
             (None, None) => Some("it was not queried".to_owned()),
         }
     }

@@ -14,7 +14,7 @@ use crate::address_book::AddressBook;
 use crate::node::{LocalNode, VoterLink};
 use crate::remote::{Discovery, RemoteClient};
 use crate::request::{Failure, Reply, Request};
-use crate::transport::Security;
+use crate::transport::{Detail, Security};
 use crate::{Change, Command, KeyValue, Keys, LeaseId, LeaseView, Outcome, Range, RangeReply, Refusal, Revision, Txn};
 
 /// A handle to the store. Clones share its connections, and it can be used from any runtime.
@@ -42,10 +42,10 @@ pub enum Submitted {
 pub enum StoreError {
     /// No quorum answered in time. Retry.
     #[error("{0}")]
-    Unreachable(String),
+    Unreachable(Detail),
     /// The store refused the request. An operator must act.
     #[error("{0}")]
-    Refused(String),
+    Refused(Detail),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -396,10 +396,10 @@ impl StoreError {
     /// The error for a response that is a failure or has an unexpected type.
     fn from_response(response: Result<Reply, Failure>) -> Self {
         match response {
-            Ok(_) => Self::Refused("the DCS returned an unexpected response".to_owned()),
+            Ok(_) => Self::Refused("the DCS returned an unexpected response".to_owned().into()),
             Err(Failure::Store(error)) => error,
-            Err(Failure::Indeterminate(reason)) => Self::Unreachable(reason),
-            Err(Failure::NotLeader) => Self::Unreachable("the DCS has no Raft leader".to_owned()),
+            Err(Failure::Indeterminate(reason)) => Self::Unreachable(reason.into()),
+            Err(Failure::NotLeader) => Self::Unreachable("the DCS has no Raft leader".to_owned().into()),
         }
     }
 }

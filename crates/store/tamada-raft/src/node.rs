@@ -107,7 +107,7 @@ impl LocalNode {
 
     pub async fn watch(&self, keys: Keys, from: Option<Revision>) -> Result<KeyWatch, StoreError> {
         let node = self.node.clone();
-        let stopped = |_| Err(StoreError::Unreachable(STOPPED.to_owned()));
+        let stopped = |_| Err(StoreError::Unreachable(STOPPED.to_owned().into()));
         self.runtime.spawn(async move { node.watch(keys, from) }).await.unwrap_or_else(stopped)
     }
 
@@ -224,7 +224,7 @@ impl Node {
     /// forever for changes that the node no longer receives.
     pub fn watch(self: &Arc<Self>, keys: Keys, from: Option<Revision>) -> Result<KeyWatch, StoreError> {
         if !self.participates() {
-            return Err(StoreError::Unreachable(self.unavailable_reason()));
+            return Err(StoreError::Unreachable(self.unavailable_reason().into()));
         }
         let mut watch = self.machine.watch(keys, from);
         let (sender, changes) = mpsc::channel(WATCH_QUEUE);
@@ -363,5 +363,5 @@ impl Sent {
 }
 
 fn unreachable(reason: String) -> Failure {
-    Failure::Store(StoreError::Unreachable(reason))
+    Failure::Store(StoreError::Unreachable(reason.into()))
 }

@@ -131,7 +131,7 @@ impl PeerClient {
 
     pub async fn introduce(&self, own: &Introduction, timeout: Duration) -> Result<Introduction, CallError> {
         let response = self.call(Rpc::Introduction, own.encode_to_vec(), timeout).await?;
-        Introduction::decode(response).map_err(|error| CallError::Refused(format!("invalid response: {error}")))
+        Introduction::decode(response).map_err(|error| CallError::Refused(format!("invalid response: {error}").into()))
     }
 
     pub fn peer(&self) -> &Peer {
@@ -140,6 +140,6 @@ impl PeerClient {
 }
 
 fn decode_response(bytes: &[u8]) -> Result<Reply, Failure> {
-    let undecodable = |error| Err(Failure::Store(StoreError::Refused(format!("invalid response: {error}"))));
+    let undecodable = |error| Err(Failure::Store(StoreError::Refused(format!("invalid response: {error}").into())));
     response_from_bytes(bytes).unwrap_or_else(undecodable)
 }

@@ -94,15 +94,17 @@ impl RemoteClient {
     /// Tries each voter in turn, until one answers or a write may have been sent.
     pub async fn request(&self, request: Request, timeout: Duration) -> Result<Reply, Failure> {
         let (mut attempts, mut refusals) = (self.attempts(timeout), Vec::new());
-        let mut last = NO_ADDRESS.to_owned();
+        let mut last = NO_ADDRESS.to_owned().into();
         while let Some((address, timeout)) = attempts.next().await {
             let envelope = RequestEnvelope { request: request.clone(), timeout, hop: Hop::First };
             match self.try_at(&address, &envelope).await {
                 Ok(Err(Failure::Store(StoreError::Unreachable(reason)))) => last = reason,
                 Ok(response) => return response,
                 Err(CallError::Refused(reason) | CallError::Revoked(reason)) => refusals.push((address, reason)),
-                Err(CallError::Lost(reason)) if request.is_write() => return Err(Failure::Indeterminate(reason)),
-                Err(error) => last = error.to_string(),
+                Err(CallError::Lost(reason)) if request.is_write() => {
+                    return Err(Failure::Indeterminate(reason.to_string()));
+                }
+                Err(CallError::NotSent(reason) | CallError::Lost(reason)) => last = reason,
             }
         }
         // The address of a seed may belong to something else. The file that shows it has been read by now.
@@ -166,13 +168,13 @@ impl RemoteClient {
 
     pub async fn watch(&self, keys: Keys, from: Option<Revision>, timeout: Duration) -> Result<KeyWatch, StoreError> {
         let what = crate::codec::encode_range(&Range { at: from, ..Range::of(keys) });
-        let mut last = StoreError::Unreachable(NO_ADDRESS.to_owned());
+        let mut last = StoreError::Unreachable(NO_ADDRESS.to_owned().into());
         let mut attempts = self.attempts(timeout);
         while let Some((address, timeout)) = attempts.next().await {
             match self.0.peers.at(&address).peer().open_stream(Rpc::Watch as u16, what.clone().into(), timeout).await {
                 Ok(stream) => match begin(stream, timeout).await {
                     Ok(watch) => return Ok(watch),
-                    Err(reason) => last = StoreError::Unreachable(reason),
+                    Err(reason) => last = StoreError::Unreachable(reason.into()),
                 },
                 Err(CallError::Refused(reason) | CallError::Revoked(reason)) => last = StoreError::Refused(reason),
                 Err(CallError::NotSent(reason) | CallError::Lost(reason)) => last = StoreError::Unreachable(reason),

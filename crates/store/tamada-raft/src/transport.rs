@@ -38,6 +38,7 @@ mod tls;
 
 use std::fmt;
 use std::num::NonZeroU32;
+use std::ops::Deref;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
@@ -108,16 +109,52 @@ struct Secret {
 pub enum CallError {
     /// The request certainly did not reach the peer.
     #[error("{0}")]
-    NotSent(String),
+    NotSent(Detail),
     /// The request was sent, at least in part, and no response came.
     #[error("{0}")]
-    Lost(String),
+    Lost(Detail),
     /// The peer refused the request, or one side refused the connection.
     #[error("{0}")]
-    Refused(String),
+    Refused(Detail),
     /// The peer refused this host's certificate. The request was not sent.
     #[error("{0}")]
-    Revoked(String),
+    Revoked(Detail),
+}
+
+/// The text of an error, which may begin with the address of the peer.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{text}")]
+pub struct Detail {
+    text: String,
+    /// The length of that beginning.
+    label: usize,
+}
+
+impl Detail {
+    /// `10.0.0.3:2222: connection refused`
+    pub fn at(address: impl fmt::Display, cause: &str) -> Self {
+        let label = format!("{address}: ");
+        Self { label: label.len(), text: label + cause }
+    }
+
+    /// For a message that has named the peer already.
+    pub fn without_address(&self) -> &str {
+        &self.text[self.label..]
+    }
+}
+
+impl From<String> for Detail {
+    fn from(text: String) -> Self {
+        Self { text, label: 0 }
+    }
+}
+
+impl Deref for Detail {
+    type Target = str;
+
+    fn deref(&self) -> &str {
+        &self.text
+    }
 }
 
 impl Security {

@@ -116,8 +116,8 @@ mod tests {
             behind: None,
         };
         let result = |address: String, state| match state {
-            '-' => Err(StoreError::Unreachable(address)),
-            'R' => Err(StoreError::Refused(address)),
+            '-' => Err(StoreError::Unreachable(address.into())),
+            'R' => Err(StoreError::Refused(address.into())),
             'E' => Ok(StoreStatus { address, ..StoreStatus::default() }),
             _ => Ok(StoreStatus {
                 address,

@@ -61,7 +61,7 @@ fn hello_to_listener(input: &[u8]) -> Option<()> {
 fn hello_to_dialer(input: &[u8]) -> Option<()> {
     let dial = async |mut stream| handshake::dial(&mut stream, "b", &node::identity(), None).await.err();
     let error = converse(pieces::split(input), dial).0.expect("a handshake without the key has succeeded");
-    (error == CallError::Refused("b does not know our raft.password".into())).then_some(())
+    (error == CallError::Refused("b does not know our raft.password".to_owned().into())).then_some(())
 }
 
 /// The writer cuts a long text, so it is the written form that reads back equal.

@@ -67,8 +67,8 @@ pub fn as_not_sent(error: RequestError) -> RequestError {
 
 pub fn dcs_error(cause: Cause) -> DcsError {
     match cause {
-        Cause::Unreachable(reason) => DcsError::unreachable(reason),
-        Cause::Refused(reason) => DcsError::refused(reason),
+        Cause::Unreachable(reason) => DcsError::unreachable(reason.to_string()),
+        Cause::Refused(reason) => DcsError::refused(reason.to_string()),
     }
 }
 

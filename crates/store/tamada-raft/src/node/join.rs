@@ -287,7 +287,9 @@ impl Node {
                 },
                 // `check_non_members` judges these.
                 Err(CallError::Refused(_)) if !self.is_empty() && self.member_at(address).is_none() => {}
-                Err(CallError::Refused(reason) | CallError::Revoked(reason)) => refusal = JoinError::Blocked(reason),
+                Err(CallError::Refused(reason) | CallError::Revoked(reason)) => {
+                    refusal = JoinError::Blocked(reason.to_string())
+                }
                 Err(CallError::NotSent(_) | CallError::Lost(_)) => {}
             }
         }
@@ -315,7 +317,7 @@ impl Node {
 fn join_result(response: Result<Reply, Failure>) -> Result<(), JoinError> {
     match response {
         Ok(_) => Ok(()),
-        Err(Failure::Store(StoreError::Refused(reason))) => Err(JoinError::Blocked(reason)),
+        Err(Failure::Store(StoreError::Refused(reason))) => Err(JoinError::Blocked(reason.to_string())),
         Err(Failure::Store(StoreError::Unreachable(_)) | Failure::Indeterminate(_) | Failure::NotLeader) => {
             Err(JoinError::Retry)
         }

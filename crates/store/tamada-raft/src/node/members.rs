@@ -336,5 +336,5 @@ fn even_count_warning(voters: usize) -> String {
 }
 
 pub(super) fn refused(reason: String) -> Failure {
-    Failure::Store(StoreError::Refused(reason))
+    Failure::Store(StoreError::Refused(reason.into()))
 }

@@ -63,7 +63,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 impl RaftConnection {
     async fn call(&self, kind: Rpc, body: Vec<u8>, timeout: Duration) -> Result<bytes::Bytes, CallError> {
         if self.network.divergence.is_outvoted() {
-            return Err(CallError::NotSent("this node has diverged".to_owned()));
+            return Err(CallError::NotSent("this node has diverged".to_owned().into()));
         }
         let response = self.network.peers.of_member(self.to, &self.address).call(kind, body, timeout).await?;
         self.network.contacts.record(self.to);
@@ -111,7 +111,7 @@ impl RaftNetwork<TypeConfig> for RaftConnection {
             biased;
             response = self.call(Rpc::Append, body, APPEND_TIMEOUT) => response,
             () = is_overtaken, if self.replicates && request.entries.is_empty() => {
-                Err(CallError::Lost("an entry takes the heartbeat's place".to_owned()))
+                Err(CallError::Lost("an entry takes the heartbeat's place".to_owned().into()))
             }
         };
         let mut reply = message::append_reply_from_bytes(&response.map_err(failed)?).map_err(decode_error)?;

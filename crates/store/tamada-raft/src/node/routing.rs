@@ -129,11 +129,11 @@ impl Node {
             Err(CallError::Refused(reason)) if self.is_empty() || self.member_at(to).is_some() => {
                 Err(Failure::Store(StoreError::Refused(reason)))
             }
-            Err(CallError::Lost(reason)) if request.is_write() => Err(Failure::Indeterminate(reason)),
+            Err(CallError::Lost(reason)) if request.is_write() => Err(Failure::Indeterminate(reason.to_string())),
             // The client of a removed node is not at fault, and tries the next one.
-            Err(CallError::Revoked(reason)) => Err(unreachable(reason)),
+            Err(CallError::Revoked(reason)) => Err(unreachable(reason.to_string())),
             Err(CallError::Lost(reason) | CallError::NotSent(reason) | CallError::Refused(reason)) => {
-                Err(unreachable(reason))
+                Err(unreachable(reason.to_string()))
             }
         }
     }
@@ -191,9 +191,9 @@ impl Node {
                 Err(CallError::Refused(reason)) => return Err(Failure::Store(StoreError::Refused(reason))),
                 Err(CallError::NotSent(reason) | CallError::Lost(reason) | CallError::Revoked(reason)) => reason,
             },
-            () = self.leader_replaced(leader, sent) => LEADER_CHANGED.to_owned(),
+            () = self.leader_replaced(leader, sent) => LEADER_CHANGED.to_owned().into(),
         };
-        Err(sent.failure(lost))
+        Err(sent.failure(lost.to_string()))
     }
 
     /// Executes a request as the leader. It ends with the leadership, even if openraft cannot answer: while it waits

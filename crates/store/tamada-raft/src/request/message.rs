@@ -279,8 +279,8 @@ impl From<&Result<Reply, Failure>> for Response {
             Ok(Reply::Status(status)) => ResponseKind::Status(status.clone()),
             Ok(Reply::Message(text)) => ResponseKind::Message(text.clone()),
             Err(Failure::Indeterminate(reason)) => ResponseKind::Indeterminate(reason.clone()),
-            Err(Failure::Store(StoreError::Unreachable(reason))) => ResponseKind::Unreachable(reason.clone()),
-            Err(Failure::Store(StoreError::Refused(reason))) => ResponseKind::Refused(reason.clone()),
+            Err(Failure::Store(StoreError::Unreachable(reason))) => ResponseKind::Unreachable(reason.to_string()),
+            Err(Failure::Store(StoreError::Refused(reason))) => ResponseKind::Refused(reason.to_string()),
             Err(Failure::NotLeader) => ResponseKind::NotLeader(Empty {}),
         };
         Self { result: Some(result) }
@@ -301,8 +301,8 @@ impl TryFrom<Response> for Result<Reply, Failure> {
             ResponseKind::Status(status) => Ok(Reply::Status(status)),
             ResponseKind::Message(text) => Ok(Reply::Message(text)),
             ResponseKind::Indeterminate(reason) => Err(Failure::Indeterminate(reason)),
-            ResponseKind::Unreachable(reason) => Err(Failure::Store(StoreError::Unreachable(reason))),
-            ResponseKind::Refused(reason) => Err(Failure::Store(StoreError::Refused(reason))),
+            ResponseKind::Unreachable(reason) => Err(Failure::Store(StoreError::Unreachable(reason.into()))),
+            ResponseKind::Refused(reason) => Err(Failure::Store(StoreError::Refused(reason.into()))),
             ResponseKind::NotLeader(Empty {}) => Err(Failure::NotLeader),
         })
     }

@@ -18,7 +18,7 @@ use super::crypto::{Decryptor, Encryptor};
 use super::frame::{FrameReader, FrameType, Message, NO_REPLY, Received};
 use super::handshake::Session;
 use super::outbox::{Closed, Outbox};
-use super::{BODY_MAX_BYTES, CallError, Identity, REQUESTS_MAX, STREAM_WINDOW};
+use super::{BODY_MAX_BYTES, CallError, Detail, Identity, REQUESTS_MAX, STREAM_WINDOW};
 use crate::check_timer::check_after;
 use crate::clock::{self, Deadline};
 
@@ -152,7 +152,8 @@ impl Connection {
     ) -> Result<PendingRequest, CallError> {
         let shared = &self.shared;
         if message.body.len() > BODY_MAX_BYTES {
-            return Err(CallError::NotSent(format!("{} bytes are more than {BODY_MAX_BYTES}", message.body.len())));
+            let why = format!("{} bytes are more than {BODY_MAX_BYTES}", message.body.len());
+            return Err(CallError::NotSent(why.into()));
         }
         let slots = async {
             let slot = shared.slots.clone().acquire_owned().await.map_err(|_| Closed)?;
@@ -166,7 +167,7 @@ impl Connection {
                 Ok(request)
             }
             Some(Err(Closed)) => Err(CallError::NotSent(shared.close_reason())),
-            None => Err(CallError::NotSent(format!("{}: too many pending requests", shared.address))),
+            None => Err(CallError::NotSent(Detail::at(&shared.address, "too many pending requests"))),
         }
     }
 }
@@ -196,8 +197,8 @@ impl PendingRequest {
             Some(Ok(sender)) => sender,
             Some(Err(_)) => Err(CallError::Lost(shared.close_reason())),
             None => match shared.cancel(self.id) {
-                Cancelled::Unsent => Err(CallError::NotSent(format!("{}: could not be sent in time", shared.address))),
-                Cancelled::Sent => Err(CallError::Lost(format!("{}: no answer in time", shared.address))),
+                Cancelled::Unsent => Err(CallError::NotSent(Detail::at(&shared.address, "could not be sent in time"))),
+                Cancelled::Sent => Err(CallError::Lost(Detail::at(&shared.address, "no answer in time"))),
             },
         }
     }
@@ -390,7 +391,7 @@ impl Shared {
 
     fn refused(&self, id: u64, reason: &Bytes) {
         if let Some(waiting) = self.lock().waiting.remove(&id) {
-            waiting.fail(CallError::Refused(String::from_utf8_lossy(reason).into_owned()));
+            waiting.fail(CallError::Refused(String::from_utf8_lossy(reason).into_owned().into()));
         }
     }
 
@@ -460,9 +461,9 @@ impl Shared {
         }
     }
 
-    fn close_reason(&self) -> String {
+    fn close_reason(&self) -> Detail {
         let requests = self.lock();
-        format!("{}: {}", self.address, requests.ended.as_deref().unwrap_or(ABANDONED))
+        Detail::at(&self.address, requests.ended.as_deref().unwrap_or(ABANDONED))
     }
 
     fn lock(&self) -> MutexGuard<'_, Requests> {

@@ -15,7 +15,7 @@ use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
 
 use super::connection::Connection;
-use super::{CallError, Identity, Password, Security, configure_socket, handshake};
+use super::{CallError, Detail, Identity, Password, Security, configure_socket, handshake};
 use crate::clock::Deadline;
 
 /// Per address.
@@ -88,7 +88,7 @@ impl Dialer {
     }
 
     fn not_sent(&self, reason: &str) -> CallError {
-        CallError::NotSent(format!("{}: {reason}", self.address))
+        CallError::NotSent(Detail::at(&self.address, reason))
     }
 }
 

@@ -21,7 +21,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use super::crypto::{Decryptor, Encryptor, Hellos, KeyPair};
-use super::{CallError, Handler, Identity, Password};
+use super::{CallError, Detail, Handler, Identity, Password};
 pub use envelope::TLS_RECORD;
 use envelope::{Admission, Envelope, HasPassword, Hello, ReadError, Refusal, introduction};
 
@@ -54,12 +54,12 @@ pub async fn dial<S: AsyncRead + AsyncWrite + Unpin>(
     let refused = |refusal| refused(address, refusal);
     let read_error = |read_error| read_failed(address, read_error);
 
-    let pair = KeyPair::generate().ok_or_else(|| CallError::NotSent(NO_RANDOMNESS.to_owned()))?;
+    let pair = KeyPair::generate().ok_or_else(|| CallError::NotSent(NO_RANDOMNESS.to_owned().into()))?;
     let mine = Hello { share: pair.share, password: HasPassword::of(password) }.envelope();
     send(stream, &mine).await.map_err(|error| read_error(error.into()))?;
     let answer = Envelope::read(stream).await.map_err(read_error)?;
     if let Some(reason) = answer.versions.incompatibility() {
-        return Err(CallError::Refused(format!("{address} {reason}")));
+        return Err(CallError::Refused(format!("{address} {reason}").into()));
     }
     let theirs = answer.hello().map_err(refused)?;
     agree_on_password(HasPassword::of(password), theirs.password).map_err(refused)?;
@@ -73,7 +73,9 @@ pub async fn dial<S: AsyncRead + AsyncWrite + Unpin>(
     let plain = decryptor.decrypt(ciphertext).ok_or_else(|| wrong_password(address))?;
     match Admission::decode(plain).ok_or_else(|| refused(Refusal::Malformed))? {
         Admission::Accepted(peer) => Ok(Session { peer, encryptor, decryptor }),
-        Admission::Rejected(reason) => Err(CallError::Refused(format!("{address} rejected this node: {reason}"))),
+        Admission::Rejected(reason) => {
+            Err(CallError::Refused(format!("{address} rejected this node: {reason}").into()))
+        }
     }
 }
 
@@ -176,20 +178,20 @@ fn agree_on_password(dialer: HasPassword, listener: HasPassword) -> Result<(), R
 const NO_RANDOMNESS: &str = "the system's random number generator failed";
 
 fn wrong_password(address: &str) -> CallError {
-    CallError::Refused(format!("{address} does not know our raft.password"))
+    CallError::Refused(format!("{address} does not know our raft.password").into())
 }
 
 fn read_failed(address: &str, error: ReadError) -> CallError {
     match error {
-        ReadError::Closed(reason) => CallError::NotSent(format!("{address}: handshake failed: {reason}")),
-        ReadError::Alert(reason) => CallError::Refused(format!("{address} rejected this node: TLS: {reason}")),
+        ReadError::Closed(reason) => CallError::NotSent(Detail::at(address, &format!("handshake failed: {reason}"))),
+        ReadError::Alert(reason) => CallError::Refused(format!("{address} rejected this node: TLS: {reason}").into()),
         ReadError::Malformed | ReadError::Tls => refused(address, Refusal::Malformed),
     }
 }
 
 /// The dialer's error for a refusal.
 fn refused(address: &str, refusal: Refusal) -> CallError {
-    CallError::Refused(match refusal {
+    let text = match refusal {
         Refusal::Version => format!("{address} rejected this node: its protocol has another version"),
         Refusal::PasswordMissing => format!("{address} rejected this node: it has a raft.password, this node has none"),
         Refusal::PasswordUnknown => format!("{address} rejected this node: it has no raft.password, this node has one"),
@@ -197,15 +199,14 @@ fn refused(address: &str, refusal: Refusal) -> CallError {
         Refusal::TlsMissing => format!("{address} rejected this node: it speaks TLS, this node does not"),
         Refusal::Full => format!("{address} rejected this node: it has too many connections"),
         Refusal::Revoked => {
-            return CallError::Revoked(format!(
-                "{address} rejected this node: its certificate is that of a removed or replaced host"
-            ));
+            format!("{address} rejected this node: its certificate is that of a removed or replaced host")
         }
         Refusal::Malformed => format!("{address} does not speak the DCS's protocol"),
         Refusal::Other(number) => {
             format!("{address} rejected this node: reason {number}, which this version does not know")
         }
-    })
+    };
+    if matches!(refusal, Refusal::Revoked) { CallError::Revoked(text.into()) } else { CallError::Refused(text.into()) }
 }
 
 /// The listener's log message for a refusal.

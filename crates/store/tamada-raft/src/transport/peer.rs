@@ -9,7 +9,7 @@ use tokio::sync::watch;
 
 use super::connection::{Connection, Stream};
 use super::dial::Dialer;
-use super::{CallError, Identity, Security};
+use super::{CallError, Detail, Identity, Security};
 use crate::clock::{self, Deadline};
 
 /// The average delay between attempts to reach a peer. Callers wait for the next attempt.
@@ -127,7 +127,7 @@ impl Peer {
             Availability::Refused(reason) => return Err(reason),
             Availability::Dialing(dialing) => dialing,
         };
-        let not_sent = |reason: &str| CallError::NotSent(format!("{}: {reason}", self.address()));
+        let not_sent = |reason: &str| CallError::NotSent(Detail::at(self.address(), reason));
         match deadline.limit(dialing.wait_for(Option::is_some)).await {
             Some(Ok(dialed)) => dialed.clone().unwrap_or_else(|| Err(not_sent("no connection"))),
             Some(Err(_)) => Err(not_sent("the connection attempt was cancelled")),

@@ -8,8 +8,8 @@ use tamada_net::tls::{Reloading, describe_rejection};
 use tokio::net::TcpStream;
 use tokio_rustls::{client, server};
 
-use super::CallError;
 use super::handshake::{HandshakeError, linger};
+use super::{CallError, Detail};
 
 pub async fn dial(
     tls: &Reloading<Connector>,
@@ -17,9 +17,10 @@ pub async fn dial(
     address: &str,
     tcp: TcpStream,
 ) -> Result<client::TlsStream<TcpStream>, CallError> {
-    let Connector(connector) = tls.get().await.map_err(|error| CallError::Refused(error.to_string()))?;
+    let Connector(connector) = tls.get().await.map_err(|error| CallError::Refused(error.to_string().into()))?;
     let name = ServerName::try_from(host.to_owned());
-    let name = name.map_err(|e| CallError::NotSent(format!("{address}: not a valid host name for TLS: {e}")))?;
+    let name =
+        name.map_err(|e| CallError::NotSent(Detail::at(address, &format!("not a valid host name for TLS: {e}"))))?;
     connector.connect(name, tcp).await.map_err(|error| dial_error(address, &error))
 }
 
@@ -39,11 +40,11 @@ pub async fn accept(tls: &Reloading<Acceptor>, tcp: TcpStream) -> Result<server:
 fn dial_error(address: &str, error: &io::Error) -> CallError {
     let reason = describe_rejection(error).unwrap_or_else(|| error.to_string());
     match error.get_ref().and_then(|cause| cause.downcast_ref()) {
-        Some(rustls::Error::InvalidMessage(_)) => CallError::Refused(format!("{address} does not speak TLS")),
+        Some(rustls::Error::InvalidMessage(_)) => CallError::Refused(format!("{address} does not speak TLS").into()),
         Some(rustls::Error::AlertReceived(_)) => {
-            CallError::Refused(format!("{address} rejected this node: TLS: {reason}"))
+            CallError::Refused(format!("{address} rejected this node: TLS: {reason}").into())
         }
-        Some(_) => CallError::Refused(format!("{address}: TLS: {reason}")),
-        None => CallError::NotSent(format!("{address}: TLS: {error}")),
+        Some(_) => CallError::Refused(Detail::at(address, &format!("TLS: {reason}"))),
+        None => CallError::NotSent(Detail::at(address, &format!("TLS: {error}"))),
     }
 }

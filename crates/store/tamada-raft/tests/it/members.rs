@@ -8,7 +8,7 @@ use crate::voters::{TIMEOUT, Voters, done, put, value};
 
 fn refused(answer: Result<String, StoreError>) -> String {
     match answer {
-        Err(StoreError::Refused(reason)) => reason,
+        Err(StoreError::Refused(reason)) => reason.to_string(),
         other => panic!("{other:?}"),
     }
 }

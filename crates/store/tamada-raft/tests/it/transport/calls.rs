@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use tamada_raft::transport::{BODY_MAX_BYTES, CallError, Role};
+use tamada_raft::transport::{BODY_MAX_BYTES, CallError, Detail, Role};
 
 use super::node::{
     COUNT, ECHO, Node, PANIC, REFUSE, TIMEOUT, WAIT, hello, identity, number, open, password, peer, wait_for,
@@ -18,7 +18,7 @@ async fn call_succeeds_and_identifies_the_peer() {
         let peer = node.peer(&security);
         assert_eq!(peer.peer_identity(), None);
         assert_eq!(peer.call(ECHO, hello(), TIMEOUT).await, Ok(hello()));
-        assert_eq!(peer.call(REFUSE, Bytes::new(), TIMEOUT).await, Err(CallError::Refused("no".to_owned())));
+        assert_eq!(peer.call(REFUSE, Bytes::new(), TIMEOUT).await, Err(CallError::Refused("no".to_owned().into())));
         assert_eq!(peer.peer_identity(), Some(identity(Role::Voter, "a:1")));
     }
 }
@@ -66,7 +66,7 @@ async fn late_reply_is_reported_as_lost() {
     let peer = node.peer(&open());
     peer.call(ECHO, hello(), TIMEOUT).await.unwrap();
     let late = peer.call(WAIT, hello(), Duration::from_secs(1)).await;
-    assert_eq!(late, Err(CallError::Lost(format!("{}: no answer in time", node.address))));
+    assert_eq!(late, Err(CallError::Lost(Detail::at(node.address, "no answer in time"))));
     assert_eq!(peer.call(ECHO, hello(), TIMEOUT).await, Ok(hello()));
 }
 
@@ -75,7 +75,7 @@ async fn handler_panic_becomes_a_refusal() {
     let node = Node::start(&open()).await;
     let peer = node.peer(&open());
     let failed = peer.call(PANIC, hello(), TIMEOUT).await;
-    assert_eq!(failed, Err(CallError::Refused("the peer's request handler panicked".to_owned())));
+    assert_eq!(failed, Err(CallError::Refused("the peer's request handler panicked".to_owned().into())));
     assert_eq!(peer.call(ECHO, hello(), TIMEOUT).await, Ok(hello()));
 }
 
@@ -89,7 +89,7 @@ async fn a_stream_brings_all_items_in_order_and_ends() {
     assert_eq!(stream.next().await, Ok(None));
     assert_eq!(stream.next().await, Ok(None));
     let refused = node.peer(&open()).open_stream(REFUSE, number(1), TIMEOUT).await.err();
-    assert_eq!(refused, Some(CallError::Refused("no".to_owned())));
+    assert_eq!(refused, Some(CallError::Refused("no".to_owned().into())));
 }
 
 #[tokio::test]
@@ -162,7 +162,7 @@ async fn a_connection_is_driven_by_one_runtime_and_used_from_others() {
             Err(reason) => break reason,
         }
     };
-    assert_eq!(lost, CallError::Lost(format!("{}: the connection was closed locally", node.address)));
+    assert_eq!(lost, CallError::Lost(Detail::at(node.address, "the connection was closed locally")));
     assert_eq!(peer.call(ECHO, hello(), TIMEOUT).await, Ok(hello()));
 }
 

@@ -69,7 +69,7 @@ async fn node_of_another_cluster_gets_the_reason() {
     let reason = peer.call(ECHO, hello(), TIMEOUT).await.unwrap_err();
     assert_eq!(
         reason,
-        CallError::Refused(format!("{} rejected this node: it belongs to another cluster", node.address))
+        CallError::Refused(format!("{} rejected this node: it belongs to another cluster", node.address).into())
     );
     log.wait_for("it belongs to another cluster (voter b:1, node 1)").await;
 }
@@ -85,7 +85,7 @@ async fn version_mismatch_is_reported_on_both_sides() {
     });
     let reason = peer(address, &open()).call(ECHO, hello(), TIMEOUT).await.unwrap_err();
     let expected = format!("{address} speaks protocol 3 and later, this node up to 1: upgrade this node");
-    assert_eq!(reason, CallError::Refused(expected));
+    assert_eq!(reason, CallError::Refused(expected.into()));
     drop(answer);
 
     let log = Log::of_this_thread();
@@ -108,7 +108,7 @@ async fn foreign_protocol_is_reported() {
         stream
     });
     let reason = peer(address, &open()).call(ECHO, hello(), TIMEOUT).await.unwrap_err();
-    assert_eq!(reason, CallError::Refused(format!("{address} does not speak the DCS's protocol")));
+    assert_eq!(reason, CallError::Refused(format!("{address} does not speak the DCS's protocol").into()));
     drop(answer);
 }
 

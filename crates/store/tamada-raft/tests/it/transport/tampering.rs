@@ -23,7 +23,7 @@ async fn tamper(direction: Direction, tampering: Tampering) -> Vec<String> {
                 break;
             }
             Ok(answer) => assert_eq!(answer, number(n)),
-            Err(CallError::Lost(reason)) => lost.push(reason),
+            Err(CallError::Lost(reason)) => lost.push(reason.to_string()),
             Err(other) => panic!("{other:?}"),
         }
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tamada_raft::transport::CallError;
+use tamada_raft::transport::{CallError, Detail};
 use tamada_testing::free_port;
 use tokio::net::TcpListener;
 
@@ -66,7 +66,7 @@ async fn black_hole_is_detected() {
     proxy.hold();
     // The keepalive fails the call long before its timeout.
     let reason = peer.call(ECHO, hello(), TIMEOUT).await.unwrap_err();
-    assert_eq!(reason, CallError::Lost(format!("{}: the peer did not answer a ping in time", proxy.address)));
+    assert_eq!(reason, CallError::Lost(Detail::at(proxy.address, "the peer did not answer a ping in time")));
     while let Ok(item) = stream.next().await {
         assert!(item.is_some(), "a lost stream must not end normally");
     }

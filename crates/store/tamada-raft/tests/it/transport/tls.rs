@@ -76,7 +76,7 @@ fn params(host: &str) -> CertificateParams {
 
 async fn refusal(node: &Node, security: &Security) -> String {
     match node.peer(security).call(ECHO, hello(), TIMEOUT).await {
-        Err(CallError::Refused(reason)) => reason,
+        Err(CallError::Refused(reason)) => reason.to_string(),
         other => panic!("{other:?}"),
     }
 }
