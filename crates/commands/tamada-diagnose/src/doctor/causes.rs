@@ -48,7 +48,8 @@ fn explains(cause: &Outcome, finding: &Outcome) -> bool {
     let is_about_host =
         finding.hosts().next().is_some() && finding.hosts().all(|host| cause.hosts().any(|it| it == host));
     match code {
-        // Several members report one thing, such as a pooler's fault.
+        // Several members report one thing, such as a pooler's fault. An entry shows one hint, and the code does not
+        // determine it, so only equal hints can be merged without losing a step. Their wording does not matter.
         _ if code == other && cause.hint == finding.hint && cause.status == finding.status => true,
         Code::SiteDown => HOST_IS_DOWN.contains(&other) || other == Code::FailoverImpossible && finding.host.is_some(),
         Code::DcsUnreachable => [Code::DcsNodeDown, Code::AgentUnreachable, Code::NotChecked].contains(&other),
