@@ -192,10 +192,10 @@ impl Work {
 
     async fn back_up(&self, repository: &PgBackRest, request: &Request) -> Result<End, PgError> {
         let former = self.former_system_ids();
-        // A stanza that has vanished is more likely on a volume that is not mounted.
+        // A stanza that has vanished is more likely on a volume that is not mounted, unless a set-up has just tried it.
         let known = BackupTasks::of(&self.cluster).check.unwrap_or_default().directories;
-        let may_create = request.reason == Reason::First
-            || request.reason == Reason::Operator && !repository.is_displaced(&known).await?;
+        let may_create = request.reason == Reason::First && request.attempts == 0
+            || matches!(request.reason, Reason::First | Reason::Operator) && !repository.is_displaced(&known).await?;
         let backups = match repository.prepare_stanza(self.cluster.system_id(), &former, may_create, &self.cancel).await
         {
             Ok(backups) => backups,

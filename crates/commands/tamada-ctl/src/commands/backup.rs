@@ -59,7 +59,7 @@ async fn submit(ctx: &mut Context, named: &NamedCluster, task: Task, own: Reques
             // It has ended since the command read the cluster.
             _ if state.last.is_some() && state.last != last => {}
             Some(request) if state.running.is_some() => request.stanza_only = false,
-            Some(request) if request.needs_stanza() => request.renew(),
+            Some(request) if request.needs_stanza() && request.reason != own.reason => request.renew(),
             request => *request = Some(own.clone()),
         }
     });
