@@ -3,10 +3,8 @@
 use super::tree::Tree;
 use super::{Violation, figures};
 
-/// The commands that would fail, or act on another group, without the option. `pitr` and `upgrade` refuse a formation.
-const FOR_ONE_GROUP: &str = "apply backup backups demote-cluster dsn edit-config events export failover flush hba \
-    history member pause pooler promote-cluster query reinit reload remove restart resume show-config start-jobs \
-    switchover";
+/// The commands that would fail, or act on another group, without the option. A test of `tamadactl` keeps it complete.
+const GROUP_VERBS: &str = include_str!("group_verbs.txt");
 /// The code whose texts are about no running group: help, references, generated files, and what precedes a cluster.
 const EXEMPT: [&str; 11] = [
     "crates/base/tamada-config/src/reference.rs",
@@ -39,7 +37,7 @@ pub fn check(tree: &Tree) -> Vec<Violation> {
 fn spells_command(line: &str) -> bool {
     let is_of_name = |c: char| c.is_alphanumeric() || c == '-';
     let mut verbs = line.split("tamadactl ").skip(1).filter_map(|rest| rest.split(|c| !is_of_name(c)).next());
-    !line.trim_start().starts_with("//") && verbs.any(|verb| FOR_ONE_GROUP.split(' ').any(|known| known == verb))
+    !line.trim_start().starts_with("//") && verbs.any(|verb| GROUP_VERBS.lines().any(|known| known == verb))
 }
 
 #[cfg(test)]

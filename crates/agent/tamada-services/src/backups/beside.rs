@@ -29,6 +29,8 @@ const MAX_SLEEP_SECONDS: f64 = 60.0;
 pub struct Beside {
     postgres: Postgres,
     runner: Runner,
+    /// The Citus group, for a hint.
+    group: Option<i64>,
     task: Arc<Mutex<Option<Task>>>,
 }
 
@@ -47,7 +49,12 @@ enum Source {
 impl Beside {
     pub fn start(context: &Context) -> Self {
         let (postgres, runner) = (context.postgres.clone(), context.runner.clone());
-        let beside = Self { postgres: postgres.clone(), runner: runner.clone(), task: Arc::default() };
+        let beside = Self {
+            postgres: postgres.clone(),
+            runner: runner.clone(),
+            group: context.report().group,
+            task: Arc::default(),
+        };
         let mut task = beside.task.clone().try_lock_owned().expect("it was just created");
         context.runner.spawn_per_use(NAME, async move {
             let adopted = adopt(&postgres, &runner).await.map(|found| *task = found);
@@ -122,8 +129,10 @@ impl Beside {
                 return Ok(existing);
             }
             return Err(PgError::Misconfigured(format!(
-                "it already has a copy, restored to {} on port {}; remove that with `tamadactl pitr --discard`",
-                existing.target, existing.port
+                "it already has a copy, restored to {} on port {}; remove that with `{} --discard`",
+                existing.target,
+                existing.port,
+                tamada_model::Ctl::in_group(self.group, "pitr")
             )));
         }
         copy.check_space(status.size).await?;

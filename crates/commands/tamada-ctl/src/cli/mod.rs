@@ -266,6 +266,21 @@ mod tests {
     }
 
     #[test]
+    fn tidy_knows_every_command_that_needs_the_group() {
+        let known = Vec::from_iter(include_str!("../../../../../xtask/src/tidy/group_verbs.txt").lines());
+        let shows_all = ["doctor", "list", "topology", "version", "why"];
+        // Only some of their forms take a group.
+        let mixed = ["notify", "pitr", "upgrade"];
+        for command in definition("tamadactl").get_subcommands() {
+            let mut forms = command.get_subcommands().chain([command]);
+            let has_option = forms.any(|form| form.get_arguments().any(|arg| arg.get_id() == GROUP));
+            let name = command.get_name();
+            let needs_group = has_option && !shows_all.contains(&name) && !mixed.contains(&name);
+            assert_eq!(known.contains(&name), needs_group, "{name}");
+        }
+    }
+
+    #[test]
     fn every_command_has_the_options_for_scripts() {
         let root = definition("tamadactl");
         let commands = root.get_subcommands().flat_map(|parent| parent.get_subcommands().chain([parent]));

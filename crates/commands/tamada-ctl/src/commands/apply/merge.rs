@@ -115,7 +115,8 @@ impl Merge {
         if let Some((_, commands)) = OF_OPERATIONS.iter().find(|(key, _)| path == [*key]) {
             let [old, new] = [old, wanted].map(|value| value.filter(|value| document::truthy(value)));
             if wanted.is_some() && old != new {
-                self.error(path, &format!("is changed only by tamadactl {commands}; leave it out"));
+                let commands = tamada_model::Ctl::in_group(self.group, commands);
+                self.error(path, &format!("is changed only by {commands}; leave it out"));
             }
         } else if old != wanted {
             return match wanted.filter(|value| !value.is_null() || is_slot(path)) {

@@ -142,7 +142,7 @@ async fn archive_last_wal(ctx: &mut Context, named: &NamedCluster) {
 }
 
 async fn follow(ctx: &mut Context, named: &NamedCluster, host: Host<'_>) -> Result<(), Failure> {
-    let (name, command) = (host.0, format!("{} pitr {}", ctx.prog, named.scope));
+    let (name, command) = (host.0, ctx.ctl(named).command("pitr"));
     let hint = [format!("follow it with: {command} --beside --resume; or remove it with: {command} --discard")];
     ctx.if_interrupted =
         Some(Failure::Command(format!("Interrupted, but {name} goes on with the copy")).with_hints(hint.clone()));

@@ -103,7 +103,7 @@ fn copies(input: &Input<'_>, findings: &mut Findings) {
         };
         let goal =
             if copy.has_failed() { "fix the cause and restore it again; or to forget it" } else { "to remove it now" };
-        let hint = format!("{goal}: tamadactl pitr {} --discard", input.ctl.scope);
+        let hint = format!("{goal}: {} --discard", input.ctl.command("pitr"));
         findings.add(Severity::Note, Code::RestoredCopy, message).on(name).hint(hint);
     }
 }
