@@ -14,7 +14,10 @@ step scripts/lint-scripts.sh
 # The build runs clippy on each crate (.cargo/rustc.sh), and cargo repeats the warnings of a crate that is up to date.
 run_clippy() {
   local warnings
-  warnings=$(cargo build --locked --workspace --all-targets --quiet 2>&1) && [ -z "$warnings" ] && return
-  fail "$warnings"
+  [ -z "${RUSTC_WORKSPACE_WRAPPER+set}" ] || fail "RUSTC_WORKSPACE_WRAPPER replaces .cargo/rustc.sh, so clippy would not run."
+  if ! warnings=$(cargo build --locked --workspace --all-targets --quiet 2>&1) || [ -n "$warnings" ]; then
+    fail "$warnings"
+  fi
+  grep -qs 'env-dep:CLIPPY_ARGS' "${CARGO_TARGET_DIR:-target}"/debug/deps/tamada_core-*.d || fail "The build has not run clippy."
 }
 step run_clippy

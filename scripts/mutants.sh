@@ -44,7 +44,7 @@ done
 
 find_cargo
 scratch=$(realpath -m "${CARGO_TARGET_DIR:-target}/mutants")
-export CARGO_TARGET_DIR=$scratch/target CARGO_INCREMENTAL=1
+export CARGO_TARGET_DIR=$scratch/target CARGO_INCREMENTAL=1 RUSTC_WORKSPACE_WRAPPER=''
 rm -rf "$scratch/source"
 mkdir -p "$scratch/source"
 # The copies get new modification times, so that cargo never reuses a mutant that an interrupted run has built.

@@ -20,7 +20,7 @@ upgrade_from() { # BINARY
 upgrade_with_ansible() { # SOURCE
   local ours
   ours=$(realpath -m "${CARGO_TARGET_DIR:-target}/dist-debug")
-  (cd "$1" && CARGO_TARGET_DIR=target make_debug_packages)
+  (cd "$1" && CARGO_TARGET_DIR=target RUSTC_WORKSPACE_WRAPPER='' make_debug_packages)
   make_debug_packages
   find_ansible
   as_root env SUITE=trixie ANSIBLE_BIN="$ANSIBLE_BIN" NEW_DIST="$ours" SCENARIOS=upgrade_with_ansible \
@@ -39,7 +39,7 @@ for release in "${releases[@]}"; do
     git cat-file -e "$release^{commit}" || fail "Commit $release is not in this clone. Fetch it with: git fetch --unshallow"
     mkdir -p "$source"
     git archive "$release" | tar -x -C "$source"
-    (cd "$source" && cargo build --locked -p tamada --target-dir target)
+    (cd "$source" && RUSTC_WORKSPACE_WRAPPER='' cargo build --locked -p tamada --target-dir target)
   fi
   upgrade_from "$source/target/debug/tamada"
   if [ -d "$source/packaging/ansible" ]; then upgrade_with_ansible "$source"; fi
