@@ -6,7 +6,7 @@ use crate::init::hosts::Hosts;
 
 #[test]
 fn findings_are_sent_once_unless_silenced_and_the_next_leader_ends_them() {
-    Hosts::with_short_periods(|hosts| {
+    Hosts::with_a_past(|hosts| {
         let posted = crate::events::webhook(&hosts);
         let sent = |kind: &str| Vec::from_iter(posted.lock().unwrap().iter().filter(|it| it["kind"] == kind).cloned());
         hosts.succeeds(0, "tamadactl notify webhook http://10.0.0.4:8065/hook");
@@ -30,14 +30,12 @@ fn findings_are_sent_once_unless_silenced_and_the_next_leader_ends_them() {
             wait("the metric has it", || hosts.succeeds(host, &scrape).lines().any(is_it).then_some(()));
         }
 
+        hosts.succeeds(0, "tamadactl edit-config --force -s private_typo=null");
         hosts.succeeds(0, "tamadactl notify silence main restart-pending --remove");
         let over = wait("the end of the silence is sent", || sent("silence-ended").pop());
         assert!(over["severity"] == "warning" && over.to_string().contains("max_files_per_process"), "{over}");
         assert!(sent("restart-pending").is_empty());
         hosts.switch_over(0);
-        // After an earlier cure, the former leader could record the end while a busy machine delays the switchover.
-        hosts.wait_for_replicas(0, 1);
-        hosts.succeeds(0, "tamadactl edit-config --force -s private_typo=null");
         assert_ne!(hosts.ends("setting-ignored")["recorded_by"], ignored["recorded_by"]);
         wait("the end is sent", || {
             sent("setting-ignored-ended").into_iter().find(|end| end["ends"][0] == ignored["id"])
