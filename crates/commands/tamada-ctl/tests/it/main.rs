@@ -47,7 +47,10 @@ fn run_all(etcd: &Etcd, directory: &str, recording: Recording) -> Vec<String> {
     let cases = files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cases").join(directory));
     assert!(!cases.is_empty(), "no cases in {directory}");
     std::thread::scope(|scope| {
-        let running: Vec<_> = cases.iter().map(|file| scope.spawn(|| check(etcd, file, recording))).collect();
+        // As much as the program's main thread has. Unoptimized, the dispatch of the commands alone takes 1 MB.
+        let thread = || std::thread::Builder::new().stack_size(8 << 20);
+        let start = |file| thread().spawn_scoped(scope, move || check(etcd, file, recording)).expect("a thread starts");
+        let running: Vec<_> = cases.iter().map(|file| start(file.as_path())).collect();
         running.into_iter().filter_map(|case| case.join().expect("a case does not panic")).collect()
     })
 }
