@@ -86,6 +86,8 @@ go_back_to_17() {
   sed "1i # $heading
     1,/^One member restores/d" $page >"$work/after-the-start.md"
   run_as_printed "$heading" "$work/after-the-start.md"
+  quietly db1 'tamadactl backups passphrase <main/ca/backup-passphrase'
+  healthy db1
   # Debian's psql runs the newest client, and conda's looks for the socket in /tmp.
   for host in db1 db2; do quietly "$host" 'rm /usr/lib/postgresql/18'; done
   for host in db1 db2; do expect "$host" "sudo -u postgres psql -c 'select version()'" 'PostgreSQL 17'; done
