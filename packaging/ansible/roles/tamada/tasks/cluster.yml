@@ -33,16 +33,12 @@
         'webhook' if tamada_webhook else '',
         's3' if tamada_s3_key else '',
         'apply' if tamada_file else '',
+        'passphrase' if (tamada_path ~ '/ca/backup-passphrase') is file and not ansible_check_mode else '',
         'poolers' if 'pooler' in tamada_in_play | map(attribute='kind') else ''] | select }}
   loop_control: {loop_var: tamada_step}
 
 - name: Read the dynamic configuration
   ansible.builtin.import_tasks: export.yml
-
-# The control machine's copy is the operator's own. A directory from an earlier release has none.
-- name: Confirm the passphrase of the backups
-  ansible.builtin.include_tasks: passphrase.yml
-  when: tamada_has_repository and (tamada_path ~ '/ca/backup-passphrase') is file and not ansible_check_mode
 
 # Without a restart, archiving may not have begun.
 - name: Verify the first backup

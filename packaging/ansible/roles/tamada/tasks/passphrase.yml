@@ -1,4 +1,5 @@
 ---
+# The control machine's copy of the passphrase is the operator's own.
 # An earlier release has neither the finding nor the command.
 - name: Ask doctor whether the passphrase is confirmed
   ansible.builtin.command: tamadactl doctor
