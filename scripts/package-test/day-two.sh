@@ -207,7 +207,9 @@ reports_the_invalid_value() {
 follow_the_security_page() {
   local heading verifier="select rolpassword from pg_authid where rolname = 'replicator'" before
   before=$(sql "$leader" "$verifier")
-  for heading in 'Allow a client' 'Change a password' 'Renew a certificate'; do run_as_printed "$heading" $security_page; done
+  for heading in 'Allow a client' 'Change a password' 'After removing a host' 'Renew a certificate'; do
+    run_as_printed "$heading" $security_page
+  done
   [ "$(sql "$leader" "$verifier")" != "$before" ] || fail "The password is unchanged."
   quietly db1 "tamadactl hba remove 'hostssl app app 10.20.0.0/24 scram-sha-256'"
   ran_every_command_of $security_page
