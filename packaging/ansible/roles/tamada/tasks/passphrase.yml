@@ -12,4 +12,5 @@
   vars:
     tamada_arguments: [backups, passphrase]
     tamada_input: "{{ lookup('ansible.builtin.file', tamada_path ~ '/ca/backup-passphrase') }}"
-  when: "'passphrase-unconfirmed' in tamada_findings.stdout"
+  # After a theft, the stored passphrase still has the former key.
+  when: tamada_findings.stdout is search('passphrase-unconfirmed|secret[ \n]+passphrase')
