@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use crate::{clock, pressure};
 
 const SHORTEST_PAUSE: Duration = Duration::from_millis(20);
+const USUAL_PAUSE: Duration = Duration::from_millis(250);
 const LONGEST_PAUSE: Duration = Duration::from_secs(2);
 
 /// Polls until `check` returns a value. Returns `None` after `limit`.
@@ -57,10 +58,10 @@ fn next_pause(start: Instant, began: Instant, limit: Duration) -> Option<Duratio
     (waited < limit).then(|| pause(began.elapsed(), waited))
 }
 
-/// A check that opens a session or starts `doctor` would otherwise take most of a core. Short waits and cheap checks
-/// stay prompt.
+/// Even a quick check costs the server a process or a probe, and one that starts `doctor` would take most of a core.
+/// So only a short wait polls promptly.
 fn pause(cost_of_check: Duration, waited: Duration) -> Duration {
-    (cost_of_check * 4).min(waited / 4).clamp(SHORTEST_PAUSE, LONGEST_PAUSE)
+    (cost_of_check * 4).max(USUAL_PAUSE).min(waited / 4).clamp(SHORTEST_PAUSE, LONGEST_PAUSE)
 }
 
 #[cfg(test)]
@@ -68,8 +69,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_costly_check_in_a_long_wait_backs_off() {
-        for (cost, waited, expected) in [(1, 60_000, 20), (100, 100, 25), (100, 60_000, 400), (5000, 60_000, 2000)] {
+    fn a_long_wait_backs_off_and_more_for_a_costly_check() {
+        for (cost, waited, expected) in
+            [(1, 0, 20), (1, 60_000, 250), (100, 100, 25), (100, 60_000, 400), (5000, 60_000, 2000)]
+        {
             assert_eq!(pause(Duration::from_millis(cost), Duration::from_millis(waited)).as_millis(), expected);
         }
     }
