@@ -7,7 +7,7 @@ FEATURE is empty unless only its tests have run.
 It reads these files in DIRECTORY, and writes each test's times to times.tsv:
 
   phases.tsv      for each phase: the time at its end, the first line of /proc/stat at that time, and its name
-  junit.xml       nextest's report
+  junit-*.xml     nextest's reports
   list.json       nextest's list of all tests
   not-tested.txt  what the scripts have left out, and why
   failed.txt      the failed steps besides the tests
@@ -61,13 +61,14 @@ class Test:
         return "text cases and other unit tests"
 
 
-def read_tests(junit: Path) -> list[Test]:
+def read_tests(directory: Path) -> list[Test]:
     def read(test: ElementTree.Element) -> Test:
         output = "\n".join(test.findtext(stream, "") for stream in ("system-out", "system-err"))
         has_failed = test.find("failure") is not None or test.find("error") is not None
         return Test(test.attrib["classname"], test.attrib["name"], float(test.attrib["time"]), output, has_failed)
 
-    return [read(test) for test in ElementTree.parse(junit).iter("testcase")] if junit.exists() else []
+    reports = sorted(directory.glob("junit-*.xml"))
+    return [read(test) for report in reports for test in ElementTree.parse(report).iter("testcase")]
 
 
 def lines_of(file: Path) -> list[str]:
@@ -143,7 +144,7 @@ def print_summary(tests: list[Test], directory: Path, feature: str) -> None:
 
 def main() -> None:
     directory, feature = Path(sys.argv[1]), sys.argv[2]
-    tests = read_tests(directory / "junit.xml")
+    tests = read_tests(directory)
     print_phases(directory / "phases.tsv")
     print_times(tests, directory / "times.tsv")
     print_failures(tests)

@@ -37,7 +37,7 @@ phase_ends "the start"
 say "PostgreSQL: $("$TAMADA_TEST_PG_BIN/postgres" --version), $TAMADA_TEST_PG_BIN"
 say "etcd:       $(etcd --version | head -n 1)"
 # The downloads mostly wait, so the build runs beside them.
-cargo build --locked --workspace --all-targets &
+cargo build --locked --workspace --bins --test it &
 build=$!
 # Ctrl-C does not reach a background job.
 trap 'kill "$build" 2>/dev/null' EXIT
@@ -83,9 +83,8 @@ trap 'rm -rf "$TAMADA_TEST_SHARED"' EXIT
 # A copy, because the linters build xtask again.
 install "$target/debug/xtask" "$results/xtask"
 runner="target.'cfg(all())'.runner = ['$(realpath "$results/xtask")', 'cpu-time']"
-cargo nextest list --message-format json "${selection[@]}" >"$results/list.json"
 
-# The linters get the processor time that the tests leave unused.
+# The linters get the processor time that the tests leave unused. For clippy they also build the unit tests.
 (
   chrt --idle --pid 0 "$BASHPID"
   if [ -z "$feature" ]; then scripts/lint.sh; fi
@@ -94,8 +93,13 @@ lints=$!
 
 result=0
 # Whole clusters mostly wait; a test takes two places, and more if it computes (.config/nextest.toml).
-cargo nextest run --no-tests=warn --config "$runner" --test-threads $((6 * $(nproc))) "${selection[@]}" || result=$?
-phase_ends "the tests, and linters beside them"
+run_tests() { # NAME OPTION…
+  cargo nextest run --no-tests=warn --config "$runner" --test-threads $((6 * $(nproc))) "${@:2}" "${selection[@]}" || result=$?
+  if [ -e "$results/junit.xml" ]; then mv "$results/junit.xml" "$results/junit-$1.xml"; fi
+}
+run_tests it --test it
+phase_ends "the integration tests, and linters beside them"
+listed=(--test it)
 if [ -z "$feature" ]; then
   # After the others, because it keeps both cores busy, and allows no stray error.
   step scripts/test-drivers.sh "$@" || { result=$? && say "The test of real drivers FAILED." >>"$results/failed.txt"; }
@@ -106,6 +110,10 @@ if [ -z "$feature" ]; then
     say "The linters FAILED; their output is in $results/linters.log." >>"$results/failed.txt"
   fi
   phase_ends "the rest of the linters"
+  run_tests others --filterset 'not binary(=it)'
+  phase_ends "the other tests"
+  listed=()
 fi
+cargo nextest list --message-format json "${listed[@]}" "${selection[@]}" >"$results/list.json"
 step python3 -B scripts/test-report.py "$results" "$feature"
 exit "$result"
