@@ -41,7 +41,8 @@ pub fn the_router_and_tamadactl_follow_the_cluster(server: StartServer) {
     let answers = format!("test\nYes I am aware\n{}\n", member_name(second));
     let (output, code) = cluster.ctl_with(&cluster.config(0), &["remove", "test"], &answers);
     assert_eq!(code, Some(0), "{output}");
-    assert!(tamadactl(&cluster, &["list"]).contains("(uninitialized)"));
+    let (output, code) = cluster.ctl(0, &["list"]);
+    assert!(code == Some(1) && output.contains("(uninitialized)") && output.contains("no cluster test"), "{output}");
 
     // A leftover key would prevent a new bootstrap.
     fs::remove_dir_all(cluster.data_dir(first)).expect("the member has a data directory");
