@@ -5,24 +5,35 @@ use std::time::{Duration, Instant};
 use crate::{clock, pressure};
 
 const SHORTEST_PAUSE: Duration = Duration::from_millis(20);
-const USUAL_PAUSE: Duration = Duration::from_millis(250);
+/// Even a quick check costs the server a process or a probe.
+const WAITING_PAUSE: Duration = Duration::from_millis(250);
 const LONGEST_PAUSE: Duration = Duration::from_secs(2);
 
 /// Polls until `check` returns a value. Returns `None` after `limit`.
+///
+/// It polls more often than [`wait_until`], so that a test can assert that a brief state does not occur.
+pub fn poll_for<T>(limit: Duration, check: impl FnMut() -> Option<T>) -> Option<T> {
+    poll(limit, SHORTEST_PAUSE, check)
+}
+
 #[expect(clippy::disallowed_methods, reason = "polls the state of another process")]
-pub fn poll_for<T>(limit: Duration, mut check: impl FnMut() -> Option<T>) -> Option<T> {
+fn poll<T>(limit: Duration, usual_pause: Duration, mut check: impl FnMut() -> Option<T>) -> Option<T> {
     let start = clock::now();
     loop {
         let began = clock::now();
         if let Some(found) = check() {
             return Some(found);
         }
-        std::thread::sleep(next_pause(start, began, limit)?);
+        std::thread::sleep(next_pause(start, began, limit, usual_pause)?);
     }
 }
 
 /// Like [`poll_for`]. It also gives up on a check that alone takes longer than `limit`.
-pub async fn poll_for_async<T>(limit: Duration, mut check: impl AsyncFnMut() -> Option<T>) -> Option<T> {
+pub async fn poll_for_async<T>(limit: Duration, check: impl AsyncFnMut() -> Option<T>) -> Option<T> {
+    poll_async(limit, SHORTEST_PAUSE, check).await
+}
+
+async fn poll_async<T>(limit: Duration, usual_pause: Duration, mut check: impl AsyncFnMut() -> Option<T>) -> Option<T> {
     let start = clock::now();
     loop {
         let began = clock::now();
@@ -30,20 +41,20 @@ pub async fn poll_for_async<T>(limit: Duration, mut check: impl AsyncFnMut() -> 
         if let Some(found) = tokio::time::timeout(limit, Box::pin(check())).await.ok()? {
             return Some(found);
         }
-        tokio::time::sleep(next_pause(start, began, limit)?).await;
+        tokio::time::sleep(next_pause(start, began, limit, usual_pause)?).await;
     }
 }
 
 /// Polls until `check` returns a value. Panics after `limit`.
 #[track_caller]
 pub fn wait_until<T>(limit: Duration, what: &str, check: impl FnMut() -> Option<T>) -> T {
-    let Some(found) = poll_for(limit, check) else { timed_out(limit, what) };
+    let Some(found) = poll(limit, WAITING_PAUSE, check) else { timed_out(limit, what) };
     found
 }
 
 /// Like [`wait_until`].
 pub async fn wait_until_async<T>(limit: Duration, what: &str, check: impl AsyncFnMut() -> Option<T>) -> T {
-    poll_for_async(limit, check).await.unwrap_or_else(|| timed_out(limit, what))
+    poll_async(limit, WAITING_PAUSE, check).await.unwrap_or_else(|| timed_out(limit, what))
 }
 
 /// Fails the test, with the machine's pressure. For a caller of [`poll_for`] that describes the last state itself.
@@ -53,15 +64,15 @@ pub fn timed_out(limit: Duration, what: &str) -> ! {
 }
 
 /// The pause after the check that `began` then, or `None` if the wait is over.
-fn next_pause(start: Instant, began: Instant, limit: Duration) -> Option<Duration> {
+fn next_pause(start: Instant, began: Instant, limit: Duration, usual: Duration) -> Option<Duration> {
     let waited = start.elapsed();
-    (waited < limit).then(|| pause(began.elapsed(), waited))
+    // The usual pause must not extend the limit.
+    (waited < limit).then(|| pause(began.elapsed(), waited, usual.min(limit - waited)))
 }
 
-/// Even a quick check costs the server a process or a probe, and one that starts `doctor` would take most of a core.
-/// So only a short wait polls promptly.
-fn pause(cost_of_check: Duration, waited: Duration) -> Duration {
-    (cost_of_check * 4).max(USUAL_PAUSE).min(waited / 4).clamp(SHORTEST_PAUSE, LONGEST_PAUSE)
+/// A check that opens a session or starts `doctor` would otherwise take most of a core. A short wait stays prompt.
+fn pause(cost_of_check: Duration, waited: Duration, usual: Duration) -> Duration {
+    (cost_of_check * 4).max(usual).min(waited / 4).clamp(SHORTEST_PAUSE, LONGEST_PAUSE)
 }
 
 #[cfg(test)]
@@ -73,7 +84,16 @@ mod tests {
         for (cost, waited, expected) in
             [(1, 0, 20), (1, 60_000, 250), (100, 100, 25), (100, 60_000, 400), (5000, 60_000, 2000)]
         {
-            assert_eq!(pause(Duration::from_millis(cost), Duration::from_millis(waited)).as_millis(), expected);
+            let [cost, waited] = [cost, waited].map(Duration::from_millis);
+            assert_eq!(pause(cost, waited, WAITING_PAUSE).as_millis(), expected);
+        }
+    }
+
+    #[test]
+    fn only_a_costly_check_in_a_long_poll_backs_off() {
+        for (cost, waited, expected) in [(1, 60_000, 20), (100, 100, 25), (100, 60_000, 400), (5000, 60_000, 2000)] {
+            let [cost, waited] = [cost, waited].map(Duration::from_millis);
+            assert_eq!(pause(cost, waited, SHORTEST_PAUSE).as_millis(), expected);
         }
     }
 
