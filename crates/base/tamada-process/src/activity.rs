@@ -103,9 +103,10 @@ impl Activity {
         [pid].into_iter().chain(table::descendants(pid)).filter_map(Self::of).collect()
     }
 
-    /// Call this if the data disks make progress. One fsync may then take minutes without waking its process.
-    pub fn count_disk_wait_as_work(&mut self) {
-        self.is_queued = self.state == 'D' && DATA_WRITERS.iter().any(|kind| self.is(kind));
+    /// Call this if the data disks make progress. One fsync may then take minutes without waking its process. Unless
+    /// those disks `are_slow`, a process that also uses others is taken to wait for one of those, which may hang.
+    pub fn count_disk_wait_as_work(&mut self, are_slow: bool) {
+        self.is_queued = self.state == 'D' && (are_slow || DATA_WRITERS.iter().any(|kind| self.is(kind)));
     }
 
     pub fn is_same(&self, other: &Self) -> bool {
@@ -201,15 +202,16 @@ mod tests {
 
     #[test]
     fn one_long_fsync_on_a_working_data_disk_is_work_and_a_wait_for_another_mount_is_not() {
-        let has_worked = |title| {
+        let has_worked = |title, are_slow| {
             let before = Activity { state: 'D', title: String::from(title), ..Activity::default() };
             let mut after = before.clone();
-            after.count_disk_wait_as_work();
+            after.count_disk_wait_as_work(are_slow);
             after.has_worked(Some(&before), Duration::from_secs(60), Work::ServerIo)
         };
-        assert!(has_worked("postgres: main: checkpointer performing shutdown checkpoint"));
-        assert!(!has_worked("postgres: main: app app [local] COPY"));
-        assert!(!has_worked("cp /archive/000000010000000000000003 pg_wal/RECOVERYXLOG"));
+        assert!(has_worked("postgres: main: checkpointer performing shutdown checkpoint", false));
+        assert!(!has_worked("postgres: main: app app [local] COPY", false));
+        assert!(has_worked("postgres: main: app app [local] COMMIT", true));
+        assert!(!has_worked("cp /archive/000000010000000000000003 pg_wal/RECOVERYXLOG", false));
     }
 
     #[test]

@@ -17,7 +17,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tamada_model::{Lsn, Mono, Probe, Wait, Waiting};
+use tamada_model::{Awaited, Lsn, Mono, Probe, Wait, Waiting};
 use tamada_os::clock::mono;
 use tamada_os::locked;
 use tamada_pg_client::ClientError;
@@ -189,8 +189,10 @@ impl Waits {
     pub(crate) async fn sample(&self, pid: i32) -> Vec<Activity> {
         let family = self.files.disk.samples.run(SAMPLE_TIMEOUT, move || Activity::of_family(pid));
         let mut family = family.await.unwrap_or_default();
-        if self.stalls.overdue(None).iter().all(|check| check.waited < DISK_SILENCE) {
-            family.iter_mut().for_each(Activity::count_disk_wait_as_work);
+        let overdue = self.stalls.overdue(None);
+        if overdue.iter().all(|check| check.waited < DISK_SILENCE) {
+            let is_slow = overdue.iter().any(|check| matches!(check.awaited, Awaited::Flush(_) | Awaited::Read(_)));
+            family.iter_mut().for_each(|process| process.count_disk_wait_as_work(is_slow));
         }
         family
     }

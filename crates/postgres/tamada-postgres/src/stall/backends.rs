@@ -1,10 +1,12 @@
 //! What the backends that have not completed their login wait for. No view shows them, so this reads `/proc`.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::time::Duration;
 
-use tamada_model::LoginObstacle;
-use tamada_process::table;
+use tamada_model::{LoginObstacle, Mono};
+use tamada_os::clock::mono;
+use tamada_process::table::{self, Stat};
 
 /// A login that has taken less is not looked at.
 const LATE: Duration = Duration::from_secs(3);
@@ -20,8 +22,36 @@ pub(super) struct PendingLogins {
     locked: usize,
     authenticating: usize,
     sleepers: Vec<Sleeper>,
-    /// Such a process may hold the LWLock, and release it when a slow disk has answered.
-    any_waits_for_disk: bool,
+    /// The postmaster's children, if a login sleeps. Any of them may hold the LWLock.
+    holders: Vec<Stat>,
+}
+
+/// Compares samples of the processes that may hold an LWLock.
+#[derive(Default)]
+pub(super) struct Holders {
+    /// When they were sampled, and their CPU time in ticks.
+    last: Option<(Mono, BTreeMap<i32, u64>)>,
+    lacked_cpu: bool,
+}
+
+impl Holders {
+    /// Whether the lock's holder may only be waiting for a disk or a CPU.
+    ///
+    /// A process that runs does not explain the wait, or one endless loop would hide a deadlock. Alone, it must get
+    /// next to no CPU time. Several need only be preempted: an LWLock admits shared holders past a waiting exclusive
+    /// one, so it is never free while there is always one that has lost its CPU.
+    fn are_slow(&mut self, processes: &[Stat], now: Mono) -> bool {
+        let ticks = processes.iter().map(|stat| (stat.pid, stat.cpu_ticks)).collect();
+        let (at, before) = self.last.replace((now, ticks)).unwrap_or((now, BTreeMap::new()));
+        let elapsed = now.since(at).as_millis() as u64 * rustix::param::clock_ticks_per_second() / 1000;
+        let runnable: Vec<&Stat> = processes.iter().filter(|stat| stat.state == 'R').collect();
+        let enough = if runnable.len() > 1 { elapsed * 3 / 4 } else { elapsed / 10 };
+        let has_enough = |stat: &&Stat| before.get(&stat.pid).is_some_and(|ticks| stat.cpu_ticks > ticks + enough);
+        let lacks_cpu = !runnable.iter().all(has_enough);
+        // One sample may have caught an idle process as it woke up. A first sample has to count.
+        let lacked_cpu = std::mem::replace(&mut self.lacked_cpu, lacks_cpu) || before.is_empty();
+        lacks_cpu && lacked_cpu || processes.iter().any(|stat| stat.state == 'D')
+    }
 }
 
 impl PendingLogins {
@@ -44,14 +74,16 @@ impl PendingLogins {
                 found.authenticating += 1;
             }
         }
-        found.any_waits_for_disk =
-            !found.sleepers.is_empty() && children.iter().any(|pid| read(*pid, "status").contains("\nState:\tD"));
+        if !found.sleepers.is_empty() {
+            found.holders = children.into_iter().filter_map(table::stat).collect();
+        }
         found
     }
 
-    /// The first of several logins that sleep inside the server.
-    pub fn deadlocked(&self) -> Option<Sleeper> {
-        self.sleepers.first().copied().filter(|_| self.sleepers.len() > 1 && !self.any_waits_for_disk)
+    /// The first of several logins that sleep inside the server, unless load explains that.
+    pub fn deadlocked(&self, holders: &mut Holders) -> Option<Sleeper> {
+        let are_slow = holders.are_slow(&self.holders, mono());
+        if self.sleepers.len() > 1 && !are_slow { self.sleepers.first().copied() } else { None }
     }
 
     pub fn wait_for_lock(&self) -> bool {
@@ -82,4 +114,41 @@ pub(super) fn awaits_connections(postmaster: i32) -> bool {
 
 fn read(pid: i32, file: &str) -> String {
     fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each sample, a second after the last, has each process's state and its share of a CPU in percent.
+    fn are_slow(samples: [&[(char, u64)]; 3]) -> bool {
+        let (mut holders, start) = (Holders::default(), mono());
+        let own = table::stat(std::process::id() as i32).unwrap();
+        let mut results = Vec::new();
+        for (sample, second) in samples.into_iter().zip(0..) {
+            let stat = |(&(state, share), pid): (&(char, u64), i32)| {
+                let cpu_ticks = share * second * rustix::param::clock_ticks_per_second() / 100;
+                Stat { pid, state, cpu_ticks, ..own }
+            };
+            let processes: Vec<Stat> = sample.iter().zip(1..).map(stat).collect();
+            results.push(holders.are_slow(&processes, start + Duration::from_secs(second)));
+        }
+        results[2]
+    }
+
+    #[test]
+    fn holders_that_wait_for_a_cpu_or_a_disk_are_slow() {
+        assert!(are_slow([&[('R', 0); 600]; 3]));
+        assert!(are_slow([&[('R', 50), ('R', 50), ('S', 0)]; 3]));
+        assert!(are_slow([&[('R', 1), ('S', 0)]; 3]));
+        assert!(are_slow([&[('D', 0), ('S', 0)]; 3]));
+    }
+
+    #[test]
+    fn neither_an_endless_loop_nor_a_wakeup_hides_a_deadlock() {
+        assert!(!are_slow([&[('S', 0); 9]; 3]));
+        assert!(!are_slow([&[('R', 30), ('S', 0)]; 3]));
+        assert!(!are_slow([&[('R', 99), ('R', 99), ('S', 0)]; 3]));
+        assert!(!are_slow([&[('S', 0)], &[('S', 0)], &[('R', 0)]]));
+    }
 }

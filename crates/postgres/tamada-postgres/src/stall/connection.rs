@@ -22,7 +22,7 @@ const SECOND_CONNECTION_DELAY: Duration = Duration::from_secs(2);
 
 /// Ends with the answer. A refused connection is an answer too: the server is starting or stopping.
 pub(super) async fn check(host: Host, port: u16, postmaster: i32, wait: Wait) {
-    wait.begin(Awaited::Connection, Witness::Process(postmaster));
+    wait.begin(Awaited::Connection, Witness::Postmaster(postmaster));
     let second_opinion = async {
         sleep(SECOND_CONNECTION_DELAY).await;
         await_answer(&host, port).await;

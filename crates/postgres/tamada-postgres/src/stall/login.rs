@@ -1,12 +1,13 @@
 //! Checks that a new client can log in and run a statement, and tells the server's own faults from all other causes.
 //!
 //! Only positive evidence makes a stall: an error about the server's files or internals, or logins that sleep on one of
-//! its internal locks. Anything else is a [`LoginObstacle`], which `doctor` reports.
+//! its internal locks while no load explains that and no WAL is written. Anything else is a [`LoginObstacle`], which
+//! `doctor` reports.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_model::{Awaited, LoginObstacle, Mono, Overdue, Preload, Probe};
+use tamada_model::{Awaited, LoginObstacle, Lsn, Mono, Overdue, Preload, Probe};
 use tamada_os::clock::mono;
 use tamada_pg_client::{Client, Row};
 use tamada_process::pasteable;
@@ -14,7 +15,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::Stalls;
-use super::backends::{PendingLogins, Sleeper};
+use super::backends::{Holders, PendingLogins, Sleeper};
 use super::databases::{self, Databases};
 use crate::PgError;
 use crate::configure::libraries::names;
@@ -71,6 +72,10 @@ pub(crate) struct Logins {
     fault: Option<Fault>,
     /// The check's login waits for a lock, and ends as soon as that is free.
     is_queued: bool,
+    holders: Holders,
+    /// A primary's flush position, and the last two probes that found it changed, the earlier one first.
+    flushed: Option<Lsn>,
+    flushed_at: [Option<Mono>; 2],
     pub(super) databases: Databases,
 }
 
@@ -92,6 +97,18 @@ impl Logins {
         let at = self.started_at.filter(|_| error.is_some()).unwrap_or_else(mono);
         let since = self.fault.take().filter(|fault| fault.sleeper == sleeper).map_or(at, |fault| fault.seen.0);
         (self.obstacle, self.fault) = (None, Some(Fault { error, seen: (since, at), sleeper, preload }));
+    }
+
+    fn record_position(&mut self, flushed: Lsn) {
+        if self.flushed.replace(flushed).is_some_and(|before| before != flushed) {
+            self.flushed_at = [self.flushed_at[1], Some(mono())];
+        }
+    }
+
+    /// Whether the open sessions still commit. One flush does not show that, because the background writer adds a record
+    /// after the last commit.
+    fn is_writing(&self) -> bool {
+        self.flushed_at[0].is_some_and(|at| mono().since(at) < self.failing_for().min(SLOW))
     }
 
     fn failing_for(&self) -> Duration {
@@ -142,6 +159,9 @@ impl Stalls {
 
     pub(super) fn check_login_if_due(&self, probe: &Probe) {
         let is_due = self.connector.logins().with(|logins| {
+            if let Some(primary) = probe.live().filter(|live| live.is_primary()) {
+                logins.record_position(primary.wal_position());
+            }
             let interval = match probe {
                 Probe::Skipped | Probe::Rejecting => {
                     logins.record_obstacle(None);
@@ -300,7 +320,8 @@ impl Check {
     async fn examine(&self, apparent: LoginObstacle, text: &str, admits_others: &mut Option<bool>) {
         let pending = self.pending(Vec::new()).await;
         self.logins.with(|logins| logins.is_queued = apparent == LoginObstacle::Slow && pending.wait_for_lock());
-        let sleeper = pending.deadlocked();
+        let sleeper = self.logins.with(|logins| pending.deadlocked(&mut logins.holders));
+        let sleeper = if self.logins.with(|logins| logins.is_writing()) { None } else { sleeper };
         if sleeper.is_some() && admits_others.is_none() {
             // A login that hangs in a template would block `CREATE DATABASE`.
             *admits_others = Some(self.admits_others(None).await);

@@ -9,6 +9,8 @@
 //! | the server stays up | `crashes.rs` |
 //! | the processes that write or replay WAL and checkpoints are not stopped; killed processes have exited | `processes.rs` |
 //!
+//! A check is only slow while what it queues behind makes progress, or waits for a CPU.
+//!
 //! A probe starts the checks and never waits for them. A check that hangs is not started again, so all of them together
 //! keep one thread and a few connections. They write no table and no WAL.
 
@@ -36,7 +38,7 @@ use crate::disk::FileOps;
 use crate::guarded::Guarded;
 use crate::lifecycle::Lifecycle;
 use crate::state::DataState;
-use crate::supervisor::Common;
+use crate::supervisor::{Common, SharedConfig};
 pub(crate) use crashes::Crashes;
 pub use databases::DatabaseDuty;
 pub(crate) use databases::databases_in_use;
@@ -115,6 +117,7 @@ impl Checks {
 /// The checks that notice a hung disk or server.
 #[derive(Clone)]
 pub struct Stalls {
+    config: SharedConfig,
     files: FileOps,
     connector: Connector,
     lifecycle: Lifecycle,
@@ -126,6 +129,7 @@ pub struct Stalls {
 impl Stalls {
     pub(crate) fn new(common: &Common) -> Self {
         Self {
+            config: common.config.clone(),
             files: common.files.clone(),
             connector: common.connector.clone(),
             lifecycle: common.lifecycle.clone(),
@@ -155,11 +159,13 @@ impl Stalls {
         let mut state = self.checks.state();
         // The scan is many operations without a witness, so it counts only while the disks are not checked.
         let scan = Some(&self.checks.scan).filter(|_| state.postmaster.is_none());
-        let waits = [&self.checks.disk, &self.checks.connection, &self.checks.stopped].into_iter().chain(scan);
+        let others = [&self.checks.connection, &self.checks.stopped].into_iter().chain(scan);
         // With one reading of the clock, the same check has waited longest at every probe.
         let now = mono();
-        let overdue: Vec<Overdue> = waits.filter_map(|wait| wait.overdue(flushed, now)).collect();
-        overdue.into_iter().chain(state.killed.overdue()).collect()
+        let disk = self.checks.disk.overdue(flushed, false, now);
+        let disk_is_late = disk.is_some();
+        let others = others.filter_map(|wait| wait.overdue(None, disk_is_late, now));
+        disk.into_iter().chain(others).chain(state.killed.overdue()).collect()
     }
 
     /// Adds a crash loop and failing logins to `overdue`. Returns when the server last showed that it serves clients.

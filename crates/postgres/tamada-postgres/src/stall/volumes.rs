@@ -38,6 +38,8 @@ pub(super) struct Volumes {
     wait: Wait,
     /// By device. A file is closed before its name is removed.
     files: BTreeMap<u64, (File, Option<Name>)>,
+    /// The device on which each directory was last found. With little memory, even a lookup has to read from it.
+    found_on: BTreeMap<PathBuf, u64>,
     block: Box<Block>,
     /// The file system that failed in the last round. The wait stays on it until a round succeeds.
     has_failed: bool,
@@ -48,7 +50,13 @@ struct Failure(PathBuf, io::Error);
 
 impl Volumes {
     pub fn new(wait: Wait) -> Self {
-        Self { wait, files: BTreeMap::new(), block: Box::new(Block([1; 4096])), has_failed: false }
+        Self {
+            wait,
+            files: BTreeMap::new(),
+            found_on: BTreeMap::new(),
+            block: Box::new(Block([1; 4096])),
+            has_failed: false,
+        }
     }
 
     /// Blocks for as long as a disk hangs.
@@ -72,18 +80,25 @@ impl Volumes {
         }
     }
 
+    fn begin_lookup(&self, directory: &Path) {
+        let witness = self.found_on.get(directory).map_or(Witness::None, |&device| Witness::Reads { device });
+        self.begin(Awaited::Read(directory.to_owned()), witness);
+    }
+
     fn check_each(&mut self, data_dir: &Path) -> Result<(), Failure> {
-        self.begin(Awaited::Read(data_dir.to_owned()), Witness::None);
+        self.begin_lookup(data_dir);
         let wal = data_dir.join("pg_wal");
         // The file system with the WAL is reported under that name, because its hang rules out further commits.
         let mut directories = vec![wal.clone(), data_dir.to_owned()];
         directories.extend(crate::storage::locations::linked(data_dir));
+        self.found_on.retain(|directory, _| directories.contains(directory));
         let (mut devices, mut wal_device) = (BTreeMap::new(), None);
         for directory in directories {
-            self.begin(Awaited::Read(directory.clone()), Witness::None);
+            self.begin_lookup(&directory);
             match fs::metadata(&directory).map(|metadata| metadata.dev()) {
                 Ok(device) => {
                     wal_device = wal_device.or((directory == wal).then_some(device));
+                    self.found_on.insert(directory.clone(), device);
                     devices.entry(device).or_insert(directory);
                 }
                 Err(error) if is(&error, &[Errno::IO]) => return Err(Failure(directory, error)),

@@ -212,7 +212,63 @@ async fn an_ldap_server_that_hangs_is_no_stall() {
     expect(&node, Some(LoginObstacle::Authentication)).await;
 }
 
-/// The library takes `ProcArrayLock` twice.
+/// Each step of a loop takes a snapshot, so the logins queue for `ProcArrayLock` behind holders that wait for the CPU.
+#[tokio::test]
+#[ignore = "make test-all"]
+async fn procedures_that_compete_for_a_cpu_are_no_stall() {
+    use rustix::thread::{CpuSet, sched_getcpu, sched_setaffinity};
+    let node =
+        Node::primary_with("a", |config, _| drop(config.parameters.insert("max_connections".into(), 100.into())));
+    let (node, mut cpus) = (node.await, CpuSet::new());
+    cpus.set(sched_getcpu());
+    sched_setaffinity(rustix::process::Pid::from_raw(node.pid()), &cpus).unwrap();
+    node.until("the agent has logged in", |facts| facts.logged_in_at.is_some()).await;
+    let mut sessions = Vec::new();
+    for _ in 0..60 {
+        sessions.push(node.connect().await);
+    }
+    let work =
+        "do $$ declare stop timestamptz = now() + '30 s'; begin while clock_timestamp() < stop loop end loop; end $$";
+    let load = futures_util::future::try_join_all(sessions.iter().map(|session| session.simple_query(work)));
+    let checks = async {
+        loop {
+            node.postgres.stalls().login_obstacle(true).await;
+            let overdue = probe(&node).await.overdue;
+            assert!(overdue.iter().all(|check| check.waited.as_secs() < 5), "{overdue:?}");
+        }
+    };
+    tokio::select! {
+        ended = load => drop(ended.unwrap()),
+        () = checks => {}
+    }
+}
+
+#[tokio::test]
+#[ignore = "make test-all"]
+async fn logins_that_hang_are_a_stall_only_when_no_session_commits() {
+    let node = Node::primary("a").await;
+    let session = node.connect().await;
+    session.batch_execute("create table t ()").await.unwrap();
+    node.until("the agent has logged in", |facts| facts.logged_in_at.is_some()).await;
+    // Each new backend opens this cache file.
+    let fifo = node.dir().join("fifo");
+    assert!(std::process::Command::new("mkfifo").arg(&fifo).status().unwrap().success());
+    fs::rename(&fifo, node.config.data_dir.join("global/pg_internal.init")).unwrap();
+    let commits = async {
+        loop {
+            session.batch_execute("insert into t default values; select pg_sleep(0.1)").await.unwrap();
+        }
+    };
+    tokio::select! {
+        () = expect(&node, Some(LoginObstacle::Slow)) => {}
+        () = commits => {}
+    }
+    let reported = async { while fault(&probe(&node).await).is_none() {} };
+    tokio::time::timeout(TIMEOUT, reported).await.expect("it is a stall without the commits");
+    node.postgres.process().stop_now();
+}
+
+/// The library takes `ProcArrayLock` twice. A query that needs no lock computes meanwhile.
 #[tokio::test]
 #[ignore = "make test-all"]
 async fn an_lwlock_deadlock_is_a_stall() {
@@ -224,6 +280,14 @@ async fn an_lwlock_deadlock_is_a_stall() {
     compiler.args(["-shared", "-fPIC", "-o", "hang.so", "hang.c"]).current_dir(node.dir());
     assert!(compiler.status().unwrap().success());
     let (session, load) = (node.connect().await, format!("load '{}/hang.so'", node.dir().display()));
+    let computing = node.connect().await;
+    tokio::spawn(async move {
+        computing.simple_query("select count(*) from (select generate_series(1, 1e12::int8)) n").await
+    });
+    let is_running =
+        "select count(*) from pg_stat_activity where query like 'select count(*) from (%' and backend_xmin is not null";
+    let runs = async { while node.sql(is_running).await.unwrap() == "0" {} };
+    tokio::time::timeout(TIMEOUT, runs).await.expect("the query runs");
     let has_lasted = |check: &Overdue| check.awaited.may_replicate() && check.waited.as_secs() >= 10;
     let reported = async { while !probe(&node).await.overdue.iter().any(has_lasted) {} };
     tokio::select! {
