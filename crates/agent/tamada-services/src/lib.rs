@@ -18,6 +18,7 @@ pub mod events;
 #[cfg(test)]
 mod fixture;
 pub mod host;
+pub mod log_rotation;
 pub mod manifest_source;
 pub mod metrics;
 pub mod operation_requests;

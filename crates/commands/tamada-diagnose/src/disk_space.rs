@@ -113,7 +113,11 @@ fn causes(contents: &Contents, server: Option<&Server>, notable: u64) -> Vec<(St
     let mut add = |bytes: u64, what: &str, cure| {
         causes.extend((bytes > notable).then(|| (format!("{what} {}", size(bytes)), cure)));
     };
-    add(contents.log_bytes, "PostgreSQL's logs take", Some("remove old files in log_directory"));
+    add(
+        contents.log_bytes,
+        "PostgreSQL's logs take",
+        Some("remove old files in log_directory, or lower postgresql.log_max_size"),
+    );
     let cure = "repair the archive, as tamadactl why shows, and the agent removes the WAL that it has kept";
     add(contents.kept_wal_bytes, "the WAL that the agent has kept for the archive takes", Some(cure));
     let cure = server.map(|server| match server.max_wal_bytes >= contents.wal_bytes {

@@ -254,6 +254,7 @@ fn postgresql(cluster: &Cluster, host: &Host, secrets: &Secrets) -> String {
   data_dir: {data_dir}
   bin_dir: {bin_dir}
   pgpass: {state_dir}/pgpass
+  log_file: {state_dir}/log/postgresql.log
   basebackup: [{{checkpoint: fast}}]
   parameters:
     ssl: 'on'

@@ -216,6 +216,9 @@ pub struct PostgresConfig {
     /// The `bin_name` section: tool → executable name.
     pub bin_names: BTreeMap<String, String>,
     pub pgpass: PathBuf,
+    /// `None`: the server inherits the agent's standard output and error.
+    pub log_file: Option<PathBuf>,
+    pub log_max_bytes: u64,
     pub database: String,
     pub krbsrvname: Option<String>,
     pub superuser: Credentials,

@@ -87,6 +87,7 @@ impl RestoredCopy {
             pgpass: directory.join("pgpass"),
             // The member's pgBackRest configuration must never get the copy's paths.
             pgbackrest: None,
+            log_file: None,
             port,
             superuser: Credentials { username, password: None, former_passwords: Vec::new(), options },
             ..PostgresConfig::clone(&config)

@@ -16,6 +16,7 @@
 //! | how a hung disk or server is noticed | `stall/` | `Stalls` |
 //! | what ends a step that makes no progress | `watch.rs` | `Waits`, `StartupWatch` |
 //! | what is written to `postgresql.conf` | `configure/` | [`Configurator`] |
+//! | the server's log file | `log_file.rs` | [`Postgres`] |
 //! | the synchronous standbys | `synchronous.rs` | `SyncStandbys` |
 //! | replication slots | `slots.rs` | `Slots` |
 //! | the local WAL and `pg_control` | `local_wal.rs` | `WalReader` |
@@ -47,6 +48,7 @@ mod inspect;
 mod job;
 mod lifecycle;
 mod local_wal;
+mod log_file;
 mod markers;
 mod options;
 mod passwords;

@@ -34,6 +34,8 @@ pub(crate) fn config() -> PostgresConfig {
         bin_dir: PathBuf::new(),
         bin_names: Default::default(),
         pgpass: PathBuf::from("/tmp/pgpass"),
+        log_file: None,
+        log_max_bytes: 100 << 20,
         database: "postgres".into(),
         krbsrvname: None,
         superuser: Credentials::default(),

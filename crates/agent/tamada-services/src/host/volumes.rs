@@ -14,7 +14,8 @@ const MAX_FILES: usize = 2000;
 /// One entry for each file system that holds the data, the WAL, a tablespace, the voter's store or PostgreSQL's log.
 pub fn volumes(config: &CheckedConfig) -> Vec<Volume> {
     let data_dir = &config.postgres.data_dir;
-    let (wal, logs, kept) = (data_dir.join("pg_wal"), log_directory(data_dir), kept_wal_directories(&config.postgres));
+    let logs = log_directory(data_dir).or_else(|| Some(config.postgres.log_file.as_ref()?.parent()?.to_owned()));
+    let (wal, kept) = (data_dir.join("pg_wal"), kept_wal_directories(&config.postgres));
     let mut paths = vec![data_dir.clone(), wal.clone()];
     paths.extend(fs::read_dir(data_dir.join("pg_tblspc")).into_iter().flatten().flatten().map(|entry| entry.path()));
     if let Some(raft) = config.dcs.raft() {

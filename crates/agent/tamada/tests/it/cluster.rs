@@ -291,6 +291,16 @@ impl TestCluster {
         fs::read_to_string(self.log_path(index)).unwrap_or_default()
     }
 
+    /// What PostgreSQL has logged on a host from `tamada init`. On other members it is part of [`Self::log`].
+    pub fn postgres_log(&self, index: usize) -> String {
+        self.postgres_log_files(index).filter_map(|file| fs::read_to_string(file).ok()).collect()
+    }
+
+    fn postgres_log_files(&self, index: usize) -> impl Iterator<Item = PathBuf> {
+        let clusters = fs::read_dir(self.base.join(format!("home-{index}/postgresql"))).into_iter().flatten().flatten();
+        clusters.map(|cluster| cluster.path().join("log/postgresql.log")).filter(|file| file.exists())
+    }
+
     pub fn log_path(&self, index: usize) -> PathBuf {
         self.base.join(format!("{}.log", self.members[index].name))
     }
@@ -311,6 +321,7 @@ impl TestCluster {
     fn logs(&self) -> Vec<PathBuf> {
         let files = fs::read_dir(&self.base).into_iter().flatten().flatten().map(|entry| entry.path());
         let mut logs: Vec<PathBuf> = files.filter(|file| file.extension().is_some_and(|end| end == "log")).collect();
+        logs.extend((0..self.members.len()).flat_map(|index| self.postgres_log_files(index)));
         logs.sort();
         logs
     }

@@ -61,7 +61,7 @@ fn rotate_everything(hosts: &Hosts) {
     secrets.push(new);
     let mut visible = hosts.succeeds(WITNESS, "tamadactl show-config --effective");
     visible += &hosts.succeeds(WITNESS, "find tamada/main/raft -type f -exec cat {} +");
-    visible.extend((0..3).map(|host| hosts.cluster.log(host)));
+    visible.extend((0..3).map(|host| hosts.cluster.log(host) + &hosts.cluster.postgres_log(host)));
     assert!(visible.contains("key_id") && !secrets.iter().any(|secret| visible.contains(secret)));
     refused(hosts, WITNESS, "tamadactl password show superuser", "run this on a database host");
     refused(hosts, leader, "printf 'a\\nb' | tamadactl password rotate rewind --stdin", "must be one line");

@@ -35,6 +35,11 @@ pub fn postgres(
             data_dir.display()
         ));
     }
+    let mut log_file = directory(effective, key!("postgresql.log_file"));
+    // A clone or rewind would copy another member's log over it, and initdb needs an empty directory.
+    if log_file.take_if(|file| file.starts_with(&data_dir)).is_some() {
+        warnings.push("postgresql.log_file is ignored, because it is inside the data directory".to_owned());
+    }
     // `options` may hold the passphrase for a restore, or for a stanza that the cluster has yet to name.
     let tool = at(effective, key!("backup.pgbackrest")).and_then(|section| section.as_object());
     if tool.is_some_and(|section| section.keys().any(|name| name != "options")) && pgbackrest(effective).is_none() {
@@ -61,6 +66,8 @@ pub fn postgres(
         pgpass: absolute(
             &file(effective, key!("postgresql.pgpass")).unwrap_or_else(|| home(environment).join("pgpass")),
         ),
+        log_file,
+        log_max_bytes: row!("postgresql.log_max_size").clamped(effective),
         database: row!("postgresql.database").text(effective),
         krbsrvname: text(effective, key!("postgresql.krbsrvname")),
         superuser: credentials(effective, "superuser").unwrap_or_default(),

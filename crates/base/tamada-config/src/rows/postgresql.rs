@@ -34,6 +34,11 @@ pub(super) const ROWS: &[Row] = table![
         .env("PATRONI_POSTGRESQL_CONFIG_DIR"),
     /// Password file that the agent writes for PostgreSQL and its programs. An existing file is overwritten.
     local("postgresql.pgpass", Kind::Scalar).restart().default("~/pgpass").env("PATRONI_POSTGRESQL_PGPASS"),
+    /// File for [PostgreSQL's log](files.md#postgresqls-log), outside the data directory. Without it, PostgreSQL writes
+    /// to the agent's standard error.
+    local("postgresql.log_file", Kind::Text).postgres_restart(),
+    /// Size of `postgresql.log_file` and its rotated copies together.
+    both("postgresql.log_max_size", Kind::Integer(Range::from(1 << 20).unit("B"))).default("200MB"),
     /// Alternative names of PostgreSQL's programs.
     both("postgresql.bin_name", Kind::Section).restart(),
     /// Name of pg_ctl.

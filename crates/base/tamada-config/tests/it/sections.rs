@@ -22,6 +22,15 @@ fn log() {
 }
 
 #[test]
+fn postgresqls_log_file_must_be_outside_the_data_directory() {
+    let postgres = checked(&with_postgresql("log_file: /l/postgresql.log\nlog_max_size: 1GB\n")).postgres;
+    assert_eq!((postgres.log_file.as_deref(), postgres.log_max_bytes), (Some(Path::new("/l/postgresql.log")), 1 << 30));
+    let inside = checked(&with_postgresql(&format!("log_file: {}/log/a.log\n", postgres.data_dir.display())));
+    assert_eq!(inside.postgres.log_file, None);
+    assert!(inside.warnings.iter().any(|warning| warning.contains("inside the data directory")));
+}
+
+#[test]
 fn log_as_json() {
     let pair = |name: &str, shown: &str| (name.to_owned(), shown.to_owned());
     let log = checked(&with("log: {type: json, format: [message, {levelname: level}], static_fields: {app: x}}\n")).log;

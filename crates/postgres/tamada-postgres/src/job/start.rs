@@ -227,6 +227,7 @@ impl Postgres {
             ));
         }
         let mut launch = self.launch_command(parameters).await?;
+        let log_file = self.open_log_file().await;
         // An earlier attempt of this job may have committed already; a fence since then must still prevent this one.
         if handle.cancel.is_cancelled() || !handle.cancel.commit() {
             tracing::info!("PostgreSQL start cancelled.");
@@ -236,7 +237,7 @@ impl Postgres {
             launch.args.extend(READABLE_OUTPUT.map(str::to_owned));
             launch.stderr = output.writer().ok();
         }
-        launch.stderr = launch.stderr.or_else(|| self.0.stalls.crash_output());
+        launch.stderr = launch.stderr.or_else(|| self.0.stalls.crash_output(log_file.as_ref())).or(log_file);
         let program = launch.program.display().to_string();
         let pid = launch::launch(&launch).map_err(|source| PgError::NotRun { tool: program, source })?;
         tracing::info!("postmaster pid={pid}");

@@ -1,16 +1,17 @@
 //! Finds PostgreSQL's own explanation of a failed start or a crash.
 //!
-//! The postmaster inherits the agent's standard error and outlives the agent, so the agent cannot read its output.
-//! Messages that reached the logging collector are read from its file. Earlier ones, and all of them without a
-//! collector, are obtained by repeating the start with the output captured.
+//! The postmaster outlives the agent, so the agent cannot read its output through a pipe. Messages are read from the
+//! logging collector's file and from `postgresql.log_file`. Those that reached neither are obtained by repeating the
+//! start with the output captured.
 
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::FileExt as _;
-use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
+use std::path::PathBuf;
+use std::time::Duration;
 
 use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, memfd_create};
+use tamada_model::PostgresConfig;
 use tamada_process::pasteable;
 
 use crate::Postgres;
@@ -40,14 +41,17 @@ impl CapturedOutput {
         self.0.try_clone()
     }
 
-    /// A pipe to the agent's standard error, whose last lines arrive here once it is closed. Programs do the copying,
-    /// because the server's log must not depend on the agent. They end with the pipe, and ignore the agent's terminal,
-    /// which could suspend them and so block the server.
-    pub fn copying_writer(&self) -> io::Result<File> {
+    /// A pipe to `log_file` or else the agent's standard error, whose last lines arrive here once it is closed. Programs
+    /// do the copying, because the server's log must not depend on the agent. They end with the pipe, and ignore the
+    /// agent's terminal, which could suspend them and so block the server.
+    pub fn copying_writer(&self, log_file: Option<&File>) -> io::Result<File> {
         let script = "trap '' HUP TTOU; if command -v tee && command -v tail; then \
                       exec 3>&2; tee /dev/stderr 2>&1 >&3 | tail -c 65536; fi; exec cat >&2";
         let (reader, writer) = io::pipe()?;
         let mut shell = tokio::process::Command::new("/bin/sh");
+        if let Some(file) = log_file {
+            shell.stderr(file.try_clone()?);
+        }
         shell.args(["-c", script]).current_dir("/").process_group(0).stdin(reader).stdout(self.writer()?).spawn()?;
         Ok(std::os::fd::OwnedFd::from(writer).into())
     }
@@ -57,33 +61,25 @@ impl CapturedOutput {
     }
 }
 
-/// The end of the logging collector's file at one moment.
-#[derive(Clone, PartialEq)]
-pub(super) struct LogPosition {
-    /// Each collector writes `current_logfiles` when it starts.
-    announced_at: SystemTime,
-    path: PathBuf,
-    length: u64,
-}
+/// The files in which the server's messages may be, each with its length at one moment.
+pub(super) type LogPositions = Vec<(PathBuf, u64)>;
 
 impl Postgres {
-    /// `None` if no collector has written a file in the `stderr` format.
-    pub(super) async fn log_position(&self) -> Option<LogPosition> {
-        self.files_quick(|config| Ok(log_position(&config.data_dir))).await.ok()?
+    pub(super) async fn log_positions(&self) -> LogPositions {
+        self.files_quick(|config| Ok(log_positions(config))).await.unwrap_or_default()
     }
 
-    /// The fatal message that a collector started after `before` has written.
-    pub(super) async fn collected_fatal_message(&self, before: Option<LogPosition>) -> Option<String> {
-        let now = self.log_position().await?;
-        let from = match before {
-            Some(before) if before.announced_at == now.announced_at => return None,
-            Some(before) if before.path == now.path && before.length <= now.length => before.length,
-            Some(_) | None => 0,
+    /// The fatal message that the server has written to a file since `before`.
+    pub(super) async fn logged_fatal_message(&self, before: LogPositions) -> Option<String> {
+        let start = |(path, length): (PathBuf, u64)| {
+            let known = before.iter().find(|(known, start)| *known == path && *start <= length);
+            (path, known.map_or(0, |(_, start)| *start))
         };
-        for _ in 0..COLLECTOR_POLLS {
-            let path = now.path.clone();
-            let read = self.files_quick(move |_| Ok(File::open(path).and_then(|file| read_from(&file, from))));
-            if let Some(message) = fatal_message(&read.await.ok()?.ok()?) {
+        let files: LogPositions = self.log_positions().await.into_iter().map(start).collect();
+        for _ in 0..if files.is_empty() { 0 } else { COLLECTOR_POLLS } {
+            let files = files.clone();
+            let find = |(path, from): &(PathBuf, u64)| fatal_message(&read_from(&File::open(path).ok()?, *from).ok()?);
+            if let Some(message) = self.files_quick(move |_| Ok(files.iter().find_map(find))).await.ok()? {
                 return Some(message);
             }
             tokio::time::sleep(COLLECTOR_POLL_INTERVAL).await;
@@ -92,11 +88,12 @@ impl Postgres {
     }
 }
 
-fn log_position(data_dir: &Path) -> Option<LogPosition> {
-    let list = data_dir.join("current_logfiles");
-    let path = data_dir.join(fs::read_to_string(&list).ok()?.lines().find_map(|line| line.strip_prefix("stderr "))?);
-    let length = fs::metadata(&path).ok()?.len();
-    Some(LogPosition { announced_at: fs::metadata(list).ok()?.modified().ok()?, path, length })
+/// The collector's file in the `stderr` format comes first, because it has the later messages.
+fn log_positions(config: &PostgresConfig) -> LogPositions {
+    let list = fs::read_to_string(config.data_dir.join("current_logfiles")).unwrap_or_default();
+    let collected = list.lines().find_map(|line| Some(config.data_dir.join(line.strip_prefix("stderr ")?)));
+    let paths = collected.into_iter().chain(config.log_file.clone());
+    paths.filter_map(|path| fs::metadata(&path).ok().map(|metadata| (path, metadata.len()))).collect()
 }
 
 fn read_from(file: &File, from: u64) -> io::Result<String> {
@@ -137,9 +134,9 @@ pub fn fatal_message(output: &str) -> Option<String> {
     )
 }
 
-/// Reads the copied output, the collector's file, or the agent's standard error if that is a file.
-pub(crate) fn last_crash(data_dir: &Path, copied: Option<&CapturedOutput>) -> Option<String> {
-    let path = log_position(data_dir).map_or("/proc/self/fd/2".into(), |position| position.path);
+/// Reads the copied output, the server's log file, or the agent's standard error if that is a file.
+pub(crate) fn last_crash(config: &PostgresConfig, copied: Option<&CapturedOutput>) -> Option<String> {
+    let path = log_positions(config).into_iter().next().map_or("/proc/self/fd/2".into(), |(path, _)| path);
     let log = Some(path).filter(|path| path.is_file()).and_then(|path| File::open(path).ok());
     let mut files = copied.map(|output| &output.0).into_iter().chain(&log);
     files.find_map(|file| crash_message(read_from(file, 0).ok()?.trim_end_matches('\0')))
@@ -202,7 +199,7 @@ mod tests {
         let crash = "LOG:  server process (PID 7) was terminated by signal 6: Aborted\nDETAIL:  Failed process: x\n";
         assert_eq!(crash_message(crash).unwrap(), "server process (PID 7) was terminated by signal 6: Aborted");
         let (output, text) = (CapturedOutput::new().unwrap(), format!("PANIC:  No space\nFATAL:  no role\n{crash}"));
-        io::Write::write_all(&mut output.copying_writer().unwrap(), text.as_bytes()).unwrap();
+        io::Write::write_all(&mut output.copying_writer(None).unwrap(), text.as_bytes()).unwrap();
         let copied = async {
             while crash_message(&read_from(&output.0, 0).unwrap()).as_deref() != Some("PANIC: No space") {
                 tokio::time::sleep(COLLECTOR_POLL_INTERVAL).await;

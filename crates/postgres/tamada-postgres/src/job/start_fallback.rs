@@ -53,7 +53,7 @@ impl Postgres {
         handle: &JobHandle,
     ) -> Result<Started, PgError> {
         self.0.conf.with(|conf| conf.last_good.unblock());
-        let (early, log_before) = (Deadline::after(EARLY), self.log_position().await);
+        let (early, log_before) = (Deadline::after(EARLY), self.log_positions().await);
         let may_retry = || !deadline.has_passed() && self.postmaster().is_none();
         let mut first = self.start_once(role, None, deadline, handle).await;
         if matches!(first, Err(PgError::StartFailed { .. })) && self.remove_stale_socket_locks().await && may_retry() {
@@ -64,7 +64,7 @@ impl Postgres {
             return first;
         }
         let (is_early, has_exited) = (!early.has_passed(), matches!(first, Err(PgError::StartFailed { .. })));
-        let mut quote = if has_exited { self.collected_fatal_message(log_before).await } else { None };
+        let mut quote = if has_exited { self.logged_fatal_message(log_before).await } else { None };
         let mut changes = self.changes_since_last_start(role).await;
         let changed = changes.iter().map(|change| change.name().to_owned()).collect();
         changes.retain(|change| is_early && self.can_prevent_start(change));
@@ -107,11 +107,11 @@ impl Postgres {
     ) -> Result<Repeated, PgError> {
         let Ok(output) = CapturedOutput::new() else { return Ok(Repeated::Failed(None)) };
         tracing::warn!("PostgreSQL failed to start; starting it once more to read its error");
-        let (state, log_before) = (self.state(), self.log_position().await);
+        let (state, log_before) = (self.state(), self.log_positions().await);
         let ended = self.start_once(role, Some(&output), Deadline::after(deadline.left().min(EARLY)), handle).await;
         if is_failure(&ended) {
             return Ok(Repeated::Failed(match output.fatal_message() {
-                None => self.collected_fatal_message(log_before).await,
+                None => self.logged_fatal_message(log_before).await,
                 found => found,
             }));
         }

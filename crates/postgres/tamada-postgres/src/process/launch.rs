@@ -28,7 +28,7 @@ pub(crate) struct Launch {
     pub args: Vec<String>,
     /// An unrelated process with the pid that is in `postmaster.pid`, which PostgreSQL must ignore.
     pub ignore_pid: Option<i32>,
-    /// `None`: the agent's standard error.
+    /// Also for the standard output. `None`: the agent's.
     pub stderr: Option<File>,
     /// The agent writes pgBackRest's configuration.
     pub manages_repository: bool,
@@ -40,7 +40,7 @@ pub(crate) fn launch(launch: &Launch) -> io::Result<i32> {
     let mut command = Command::new(&launch.program);
     command.args(&launch.args).stdin(Stdio::null());
     if let Some(file) = &launch.stderr {
-        command.stderr(file.try_clone()?);
+        command.stdout(file.try_clone()?).stderr(file.try_clone()?);
     }
     environment(&mut command, launch.ignore_pid);
     if launch.manages_repository {

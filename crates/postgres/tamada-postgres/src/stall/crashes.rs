@@ -110,13 +110,13 @@ impl Stalls {
     }
 
     /// The standard error for a postmaster whose predecessors have crashed without a cause that the agent could read.
-    pub(crate) fn crash_output(&self) -> Option<std::fs::File> {
+    pub(crate) fn crash_output(&self, log_file: Option<&std::fs::File>) -> Option<std::fs::File> {
         let is_needed = self.crashes(|crashes| {
             let had_copy = crashes.output.take().is_some();
             crashes.recent.len() > 2 && (had_copy || crashes.cause.is_none())
         });
         let output = is_needed.then(CapturedOutput::new)?.ok()?;
-        let writer = output.copying_writer().ok()?;
+        let writer = output.copying_writer(log_file).ok()?;
         self.crashes(|crashes| crashes.output = Some(Arc::new(output)));
         Some(writer)
     }
@@ -142,8 +142,8 @@ impl Stalls {
             (has_crashed || is_waiting, crashes.output.clone())
         });
         if looks_for_cause {
-            let data_dir = self.files.data_dir();
-            let read = self.files.disk.samples.run(READ_TIMEOUT, move || last_crash(&data_dir, output.as_deref()));
+            let config = self.config.get();
+            let read = self.files.disk.samples.run(READ_TIMEOUT, move || last_crash(&config, output.as_deref()));
             if let Ok(Some(cause)) = read.await {
                 self.crashes(|crashes| crashes.cause = Some(cause));
             }

@@ -20,6 +20,7 @@ mod equivalence;
 mod failover_slots;
 mod frozen;
 mod libpq;
+mod log_file;
 mod logins;
 mod member_names;
 mod padding;

@@ -90,6 +90,8 @@ pub fn config(name: &str) -> (PostgresConfig, PathBuf) {
         bin_dir: bin_dir(),
         bin_names: Default::default(),
         pgpass: dir.join("pgpass"),
+        log_file: None,
+        log_max_bytes: 100 << 20,
         database: "postgres".into(),
         krbsrvname: None,
         superuser: credentials("postgres"),

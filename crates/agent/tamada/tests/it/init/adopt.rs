@@ -114,7 +114,7 @@ fn a_debian_server_waits_for_the_voters_restarts_once_and_can_be_rewound() {
         assert_eq!(hosts.wait_for_replicas(0, 1), "db1");
         hosts.wait_until_healthy(0);
 
-        assert_eq!(hosts.cluster.log(0).matches("starting PostgreSQL 1").count(), 1);
+        assert_eq!(hosts.cluster.postgres_log(0).matches("starting PostgreSQL 1").count(), 1);
         assert_eq!(sql(&hosts, 0, "select n from u, pg_replication_slots where slot_name = 'barman'"), "1");
         for (name, value) in [("work_mem", "9MB"), ("max_connections", "77"), ("app.token", "it's secret")] {
             assert_eq!([0, 1].map(|host| sql(&hosts, host, &format!("show {name}"))), [value; 2]);

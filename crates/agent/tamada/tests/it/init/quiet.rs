@@ -10,12 +10,13 @@ use super::{on_hosts, pooler};
 use crate::cluster::{pg_bin, wait};
 use crate::conditions::Conditions as _;
 
-/// The lines of each host's service, which include PostgreSQL's, and of PgBouncer. PostgreSQL logs checkpoints unasked.
+/// The lines of each host's service, of PgBouncer and of PostgreSQL, which logs checkpoints unasked.
 fn logs(hosts: &Hosts) -> Vec<Vec<String>> {
     let pgbouncer = fs::read_to_string(hosts.cluster.base.join("pgbouncer.log")).unwrap();
     let of_checkpoints = ["point starting", "point complete", "restart point at", "Last completed transaction"];
     let counts = |line: &&str| !of_checkpoints.iter().any(|part| line.contains(part));
     let texts = (0..4).map(|host| hosts.cluster.log(host)).chain([pgbouncer]);
+    let texts = texts.chain((0..4).map(|host| hosts.cluster.postgres_log(host)));
     texts.map(|text| text.lines().filter(counts).map(str::to_owned).collect()).collect()
 }
 

@@ -81,7 +81,9 @@ fn stays_out_of_productions_stanza(hosts: &Hosts, repo: &str) {
     assert!(!doctor.contains("archiving-would-fail"), "{doctor}");
     let segment = hosts.sql(1, "select pg_walfile_name(pg_switch_wal())");
     // That is its code for a stop file. A recent version writes the message to stdout, which is not kept here.
-    wait("pgBackRest refuses the WAL", || hosts.cluster.log(1).find("archive command failed with exit code 62"));
+    wait("pgBackRest refuses the WAL", || {
+        hosts.cluster.postgres_log(1).find("archive command failed with exit code 62")
+    });
     let timeline = &segment[..8];
     assert_eq!(hosts.succeeds(0, &format!("find {repo} -name '{timeline}*'")), "");
 }
@@ -126,8 +128,8 @@ fn a_drill_leaves_the_backups_alone_even_with_the_wrong_command() {
         assert!(admits(&hosts, 0, "10.0.0.2", "app") && !admits(&hosts, 0, "10.0.0.2", "barred"));
         let doctor = shows(&hosts, 1, "tamadactl doctor", "isolated");
         assert!(!doctor.contains("CRITICAL"), "{doctor}");
-        assert!(hosts.cluster.log(0).contains("logical replication apply worker"));
-        assert!(!hosts.cluster.log(1).contains("logical replication apply worker"));
+        assert!(hosts.cluster.postgres_log(0).contains("logical replication apply worker"));
+        assert!(!hosts.cluster.postgres_log(1).contains("logical replication apply worker"));
         assert_eq!(hosts.succeeds(0, &files), before);
         stays_out_of_productions_stanza(&hosts, &repo);
         destroy(&mut hosts, 1);
@@ -154,7 +156,7 @@ fn a_drill_leaves_the_backups_alone_even_with_the_wrong_command() {
         shows(&hosts, 1, "tamadactl doctor", "tamadactl start-jobs main");
         shows(&hosts, 1, "tamadactl doctor", "the subscription s in the database postgres may have skipped rows");
         assert_eq!(hosts.sql(1, "show max_logical_replication_workers"), "0");
-        assert!(!hosts.cluster.log(1).contains("logical replication apply worker"));
+        assert!(!hosts.cluster.postgres_log(1).contains("logical replication apply worker"));
         let doctor = shows(&hosts, 1, "tamadactl doctor", "stanza-conflict");
         assert!(["db1 at 10.0.0.1", "--copy", "--take-over"].iter().all(|text| doctor.contains(text)), "{doctor}");
         shows(&hosts, 1, "tamadactl events", "stanza-conflict");

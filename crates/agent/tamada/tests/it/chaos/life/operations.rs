@@ -235,14 +235,15 @@ impl Life {
         match op {
             Op::Switchover | Op::Failover => {
                 let verb = if op == Op::Failover { "failover" } else { "switchover" };
-                let seen = self.log_sizes();
+                let promotions = |life: &Life, host: usize| {
+                    life.hosts.cluster.postgres_log(host).matches("selected new timeline").count()
+                };
+                let seen: Vec<usize> = (0..self.layout.databases()).map(|host| promotions(self, host)).collect();
                 promising(format!("{verb} --force --candidate {name}"), move |life, output| {
                     let named =
                         (0..seen.len()).find(|host| output.contains(&format!("over to \"{}\"", life.name(*host))));
                     // After a request through the DCS, the command names no member.
-                    named.or(Some(subject)).is_some_and(|host| {
-                        life.hosts.cluster.log_from(host, seen[host]).contains("selected new timeline")
-                    })
+                    named.or(Some(subject)).is_some_and(|host| promotions(life, host) > seen[host])
                 })
             }
             Op::Restart => {

@@ -264,7 +264,7 @@ impl Life {
         self.until("the roles are locked", || self.holds_on(primary, is_locked).then_some(()).ok_or_else(String::new));
     }
 
-    pub fn log_sizes(&self) -> Vec<u64> {
+    fn log_sizes(&self) -> Vec<u64> {
         let size = |host| self.hosts.cluster.log_path(host).metadata().map_or(0, |file| file.len());
         (0..self.layout.databases()).map(size).collect()
     }

@@ -1,0 +1,85 @@
+//! Opens `postgresql.log_file` as the server's standard output and error, and keeps it within `postgresql.log_max_size`.
+//!
+//! PostgreSQL's logging collector would not do: it removes no file by size, and the postmaster writes to standard error
+//! until it has started the collector. The server cannot reopen its standard error, so the file is copied and truncated.
+
+use std::fs::{self, File};
+use std::io::{self, Read as _, Seek as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use rustix::fs::{FallocateFlags, fallocate};
+
+use crate::{PgError, Postgres, wal};
+
+/// The current file is rotated at this fraction of the limit.
+const PARTS: u64 = 10;
+/// This much is allocated past the end of the file, so that the `PANIC` about a full disk can still be written.
+const RESERVE: u64 = 256 * 1024;
+
+impl Postgres {
+    /// `None` without the setting. A file that cannot be opened does not prevent the start.
+    pub(crate) async fn open_log_file(&self) -> Option<File> {
+        let path = self.config().log_file.clone()?;
+        match self.files(move |_| open(&path).map_err(PgError::file("opening postgresql.log_file", &path))).await {
+            Ok(file) => Some(file),
+            Err(error) => {
+                tracing::warn!("PostgreSQL logs to the agent's standard error: {}", error.with_causes());
+                None
+            }
+        }
+    }
+
+    /// Rotates the file if that is due. It waits for as long as the disk hangs, so only one task may call it.
+    pub async fn rotate_log_file(&self) -> Result<(), PgError> {
+        let (config, postmaster) = (self.config(), self.postmaster().map(|postmaster| postmaster.pid));
+        let Some(path) = config.log_file.clone() else { return Ok(()) };
+        let work = move || rotate(&path, config.log_max_bytes, postmaster).map_err(PgError::file("rotating", &path));
+        self.0.files.disk.run(Duration::MAX, work).await?
+    }
+}
+
+fn open(path: &Path) -> io::Result<File> {
+    path.parent().map_or(Ok(()), |parent| fs::DirBuilder::new().recursive(true).mode(0o700).create(parent))?;
+    File::options().create(true).append(true).mode(0o600).open(path)
+}
+
+fn rotate(path: &Path, max_bytes: u64, postmaster: Option<i32>) -> io::Result<()> {
+    // The server goes on filling a file that was deleted, until its next start.
+    let deleted = format!("/{} (deleted)", path.file_name().unwrap_or_default().display());
+    let is_deleted = |link: &PathBuf| fs::read_link(link).is_ok_and(|file| file.to_string_lossy().ends_with(&deleted));
+    let held = postmaster.map(|pid| PathBuf::from(format!("/proc/{pid}/fd/2"))).filter(is_deleted);
+    let opened = File::options().read(true).write(true).open(held.as_deref().unwrap_or(path));
+    let Some(mut file) = wal::if_found(opened)? else { return Ok(()) };
+    let rotated = copy_and_truncate(&mut file, path, max_bytes);
+    let metadata = file.metadata()?;
+    if metadata.blocks() * 512 < metadata.len() + RESERVE / 2 {
+        // It fails on a disk that is full already, and not every file system has it.
+        let _ = fallocate(&file, FallocateFlags::KEEP_SIZE, metadata.len(), RESERVE);
+    }
+    rotated
+}
+
+/// Moves the lines to `PATH.1`, and removes the oldest files that no longer fit. Of a flood, only the end is kept. The
+/// file is truncated even if the copy fails, as on a full disk.
+fn copy_and_truncate(file: &mut File, path: &Path, max_bytes: u64) -> io::Result<()> {
+    let (length, part) = (file.metadata()?.len(), max_bytes / PARTS);
+    if length < part {
+        return Ok(());
+    }
+    let numbered = |number: u64| path.with_added_extension(number.to_string());
+    file.seek(io::SeekFrom::Start(length.saturating_sub(max_bytes / 2)))?;
+    let copy = File::options().create(true).write(true).truncate(true).mode(0o600).open(numbered(0));
+    // The copy includes what the server adds meanwhile, so that only the lines of an instant can be lost.
+    let copied = copy.and_then(|mut copy| io::copy(&mut file.take(max_bytes / 2 + part), &mut copy));
+    file.set_len(0)?;
+    let (mut total, mut kept) = (part, Vec::new());
+    for number in 0..PARTS {
+        let Ok(metadata) = fs::metadata(numbered(number)) else { continue };
+        total += metadata.len().max(part);
+        if total <= max_bytes { kept.push(number) } else { fs::remove_file(numbered(number))? }
+    }
+    kept.into_iter().rev().try_for_each(|number| fs::rename(numbered(number), numbered(number + 1)))?;
+    copied.map(drop)
+}
