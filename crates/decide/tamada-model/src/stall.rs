@@ -143,7 +143,10 @@ pub enum LoginObstacle {
 impl LoginObstacle {
     /// `None` if the error is the server's own.
     pub fn of_error(sqlstate: &str, message: &str) -> Option<Self> {
+        // Reads the C library's errors, which PostgreSQL reports as internal ones if a call such as `pipe` fails.
+        let is_shortage = ["Too many open files", "Cannot allocate memory"].iter().any(|text| message.contains(text));
         Some(match (sqlstate.get(..2).unwrap_or_default(), sqlstate) {
+            ("58" | "XX", _) if is_shortage => Self::Slow,
             // A system error, an internal error, a full disk.
             ("58" | "XX", _) | (_, "53100") => return None,
             // A file's permissions and a missing `PG_VERSION` share their codes with a client's mistakes.
@@ -158,6 +161,13 @@ impl LoginObstacle {
             (_, _) => Self::Other,
         })
     }
+}
+
+#[test]
+fn a_shortage_is_no_fault_of_the_server() {
+    let of_internal_error = |message| LoginObstacle::of_error("XX000", message);
+    assert_eq!(of_internal_error("epoll_create1 failed: Too many open files in system"), Some(LoginObstacle::Slow));
+    assert_eq!(of_internal_error("cache lookup failed for relation 1259"), None);
 }
 
 #[test]
