@@ -348,7 +348,7 @@ fn serve_rest(
     config: watch::Receiver<Arc<RestApiConfig>>,
     handle: ChannelHandle,
 ) -> Result<(), FatalError> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(FatalError::new)?;
+    let runtime = runtime::build()?;
     let entered = runtime.enter();
     let served = runner.spawn_once("rest-api", server::serve_on(listener, config, handle));
     drop(entered);

@@ -42,20 +42,28 @@ where
     }
 }
 
-/// Like [`run_with_log`], with a logger that is already installed.
-pub fn run(log: &log::Handle, main: impl Future<Output = Result<Exit, FatalError>>) -> ExitCode {
-    let result = tokio::runtime::Builder::new_current_thread()
+/// A single-threaded runtime whose blocking pool never becomes empty. Tokio panics if that pool has no thread and the
+/// host refuses a new one, and each TLS handshake reads its certificates there.
+pub fn build() -> Result<tokio::runtime::Runtime, FatalError> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         // A hung disk holds one thread for each kind of file operation, and name lookups must still find one.
         .max_blocking_threads(16)
         .thread_stack_size(256 * 1024)
+        .thread_keep_alive(std::time::Duration::MAX)
         .build()
-        .map_err(FatalError::new)
-        .and_then(|runtime| {
-            let result = runtime.block_on(main);
-            runtime.shutdown_background();
-            result
-        });
+        .map_err(FatalError::new)?;
+    runtime.spawn_blocking(|| ());
+    Ok(runtime)
+}
+
+/// Like [`run_with_log`], with a logger that is already installed.
+pub fn run(log: &log::Handle, main: impl Future<Output = Result<Exit, FatalError>>) -> ExitCode {
+    let result = build().and_then(|runtime| {
+        let result = runtime.block_on(main);
+        runtime.shutdown_background();
+        result
+    });
     let code = match result {
         Ok(Exit::Requested) => ExitCode::SUCCESS,
         Ok(Exit::Failure) => ExitCode::FAILURE,

@@ -3,14 +3,35 @@
 //! A network volume whose server is gone blocks instead of failing. So everything that touches the data directory runs
 //! on a thread of its own. A hung operation keeps its thread, so the threads are limited: the next probe waits for the
 //! same permit and times out too.
+//!
+//! A few threads and file descriptors are kept in reserve. Releasing commits takes a write of `postgresql.conf`, and a
+//! host on which commits pile up may have no task or descriptor left.
 
 use std::any::Any;
+use std::collections::VecDeque;
+use std::fs::File;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, Condvar, LazyLock, Mutex, PoisonError};
 use std::time::Duration;
 
-use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, oneshot};
+use tamada_os::locked;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+
+const KEPT_THREADS: usize = 4;
+const SPARE_DESCRIPTORS: usize = 8;
+
+static POOL: LazyLock<Mutex<Pool>> = LazyLock::new(Mutex::default);
+static HAS_TASK: Condvar = Condvar::new();
+
+#[derive(Default)]
+struct Pool {
+    /// Tasks wait here for longer than a moment only while no thread can be started.
+    queue: VecDeque<Task>,
+    threads: usize,
+    busy: usize,
+    spare: Vec<File>,
+}
 
 /// Why an operation has no result.
 #[derive(Debug, thiserror::Error)]
@@ -32,10 +53,6 @@ pub struct ThreadLimit(Arc<Semaphore>);
 pub struct Turn {
     _permit: OwnedSemaphorePermit,
 }
-
-/// One thread that is kept between operations, because creating one costs an idle agent more than its probe's reads.
-#[derive(Default)]
-pub struct KeptThread(Arc<Mutex<Option<mpsc::Sender<Task>>>>);
 
 type Task = Box<dyn FnOnce() + Send>;
 
@@ -59,7 +76,7 @@ pub fn run<T: Send + 'static>(
     timeout: Duration,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> impl Future<Output = Result<T, DiskError>> {
-    erased(work, move |work| within(timeout, run_with(spawn, work)))
+    erased(work, move |work| within(timeout, run_on_pool(work)))
 }
 
 impl ThreadLimit {
@@ -77,7 +94,7 @@ impl ThreadLimit {
     }
 
     async fn run_in_turn(&self, work: Work) -> Result<Output, DiskError> {
-        run_with(spawn, Box::new(self.turn().await.during(work))).await
+        run_on_pool(Box::new(self.turn().await.during(work))).await
     }
 
     /// Waits in line. The caller limits the wait.
@@ -115,36 +132,7 @@ impl Turn {
     }
 }
 
-impl KeptThread {
-    /// Fails if the disk does not respond in time.
-    pub fn run<T: Send + 'static>(
-        &self,
-        timeout: Duration,
-        work: impl FnOnce() -> T + Send + 'static,
-    ) -> impl Future<Output = Result<T, DiskError>> {
-        erased(work, move |work| within(timeout, self.run_in_turn(work)))
-    }
-
-    async fn run_in_turn(&self, work: Work) -> Result<Output, DiskError> {
-        let mut turn = Arc::clone(&self.0).lock_owned().await;
-        let tasks = match turn.clone() {
-            Some(tasks) => tasks,
-            None => {
-                let (tasks, queue) = mpsc::channel::<Task>();
-                spawn(Box::new(move || queue.into_iter().for_each(|task| task())))?;
-                turn.insert(tasks).clone()
-            }
-        };
-        // The turn ends when the work does, even if the caller has timed out.
-        let work = move || {
-            let _turn = turn;
-            work()
-        };
-        run_with(move |task| tasks.send(task).map_err(|_| DiskError::Cancelled), Box::new(work)).await
-    }
-}
-
-/// Uses a new thread instead of Tokio's blocking pool.
+/// Uses a thread of its own instead of Tokio's blocking pool.
 ///
 /// That pool can be exhausted: when the DCS and DNS are both down, the host name lookups for failsafe requests hang in
 /// it. A disk probe would then find no thread, and a healthy primary would be stopped because its data seems
@@ -152,26 +140,65 @@ impl KeptThread {
 pub fn run_on_new_thread<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> impl Future<Output = Result<T, DiskError>> {
-    erased(work, |work| run_with(spawn, work))
+    erased(work, run_on_pool)
 }
 
 async fn within(timeout: Duration, run: impl Future<Output = Result<Output, DiskError>>) -> Result<Output, DiskError> {
     tokio::time::timeout(timeout, run).await.unwrap_or(Err(DiskError::TimedOut(timeout)))
 }
 
+/// Gives the task to an idle thread, or to a new one. If the host refuses that, it waits for a busy one.
 fn spawn(task: Task) -> Result<(), DiskError> {
-    std::thread::Builder::new()
-        .name("disk".into())
-        .stack_size(256 * 1024)
-        .spawn(task)
-        .map(drop)
-        .map_err(DiskError::Thread)
+    let mut pool = locked(&POOL);
+    while pool.threads < KEPT_THREADS.max(pool.busy + pool.queue.len() + 1) {
+        // Ends when it is idle and not one of the kept ones.
+        match std::thread::Builder::new().name("disk".into()).stack_size(256 * 1024).spawn(serve) {
+            Ok(_) => pool.threads += 1,
+            Err(error) if pool.threads == 0 => return Err(DiskError::Thread(error)),
+            Err(_) => break,
+        }
+    }
+    pool.queue.push_back(task);
+    HAS_TASK.notify_one();
+    Ok(())
 }
 
-async fn run_with(start: impl FnOnce(Task) -> Result<(), DiskError>, work: Work) -> Result<Output, DiskError> {
+fn serve() {
+    let mut pool = locked(&POOL);
+    while pool.threads <= KEPT_THREADS || !pool.queue.is_empty() {
+        let Some(task) = pool.queue.pop_front() else {
+            pool = HAS_TASK.wait(pool).unwrap_or_else(PoisonError::into_inner);
+            continue;
+        };
+        pool.busy += 1;
+        pool.balance_descriptors();
+        drop(pool);
+        // The panic hook has reported a detached task's panic.
+        let _ = catch_unwind(AssertUnwindSafe(task));
+        pool = locked(&POOL);
+        pool.busy -= 1;
+        pool.balance_descriptors();
+    }
+    pool.threads -= 1;
+}
+
+impl Pool {
+    /// Takes the spare descriptors while no task runs, and closes them if a task could not open two files.
+    fn balance_descriptors(&mut self) {
+        let open = || File::open("/dev/null").ok();
+        if self.busy == 0 {
+            let missing = SPARE_DESCRIPTORS - self.spare.len();
+            self.spare.extend(std::iter::from_fn(open).take(missing));
+        } else if open().zip(open()).is_none() {
+            self.spare.clear();
+        }
+    }
+}
+
+async fn run_on_pool(work: Work) -> Result<Output, DiskError> {
     let (done, result) = oneshot::channel();
     // The caller may have timed out already.
-    start(Box::new(move || drop(done.send(catch_unwind(AssertUnwindSafe(work))))))?;
+    spawn(Box::new(move || drop(done.send(catch_unwind(AssertUnwindSafe(work))))))?;
     match result.await {
         Ok(Ok(result)) => Ok(result),
         Ok(Err(panic)) => std::panic::resume_unwind(panic),
@@ -181,6 +208,8 @@ async fn run_with(start: impl FnOnce(Task) -> Result<(), DiskError>, work: Work)
 
 #[cfg(test)]
 mod tests {
+    use std::sync::mpsc;
+
     use super::*;
 
     const LONG: Duration = Duration::from_secs(60);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_model::PostgresConfig;
-use tamada_process::disk::{self, KeptThread, Output, ThreadLimit, Work};
+use tamada_process::disk::{self, Output, ThreadLimit, Work};
 
 use crate::PgError;
 use crate::supervisor::SharedConfig;
@@ -64,7 +64,7 @@ impl FileOps {
 
 pub(crate) struct Disk {
     /// For probes, one at a time.
-    pub probes: KeptThread,
+    pub probes: ThreadLimit,
     /// For conditions that a job polls.
     pub polls: ThreadLimit,
     /// For the progress watch, which reads only `/proc` and must not wait behind a hung file.
@@ -84,7 +84,7 @@ pub(crate) struct Disk {
 impl Default for Disk {
     fn default() -> Self {
         Self {
-            probes: KeptThread::default(),
+            probes: ThreadLimit::new(1),
             polls: ThreadLimit::new(1),
             samples: ThreadLimit::new(2),
             cycle_work: ThreadLimit::new(4),
