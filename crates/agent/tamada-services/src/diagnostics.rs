@@ -86,8 +86,6 @@ pub struct Collector {
     preconditions: preconditions::Reader,
     problems: Vec<ProblemSource>,
     consoles: routing::Consoles,
-    /// Held during a query, so that the diagnostics leave the other reserved connection slots to the operator.
-    session: Mutex<()>,
     /// The `api_url`s that have responded lately, and when.
     responded: Mutex<BTreeMap<String, Mono>>,
     hba_rules: Cache<ReadRules>,
@@ -120,7 +118,6 @@ impl Collector {
             preconditions: preconditions::Reader::default(),
             problems,
             consoles: routing::Consoles::new(pgbouncers),
-            session: Mutex::default(),
             responded: Mutex::default(),
             hba_rules: Cache::default(),
             last: Cache::default(),
@@ -248,25 +245,17 @@ impl Collector {
     async fn hba_rules(&self, inquiry: Inquiry) -> Result<Vec<HbaRule>, Unread> {
         let text = self.postgres.hba().text().await;
         let reuse = |(then, rules): &ReadRules| stable_for(inquiry, rules.is_ok() && text.is_some() && *then == text);
-        let read =
-            async { (text.clone(), self.in_turn(timeout_of(inquiry), self.postgres.inspector().hba_rules()).await) };
+        let read = async { (text.clone(), queried(timeout_of(inquiry), self.postgres.inspector().hba_rules()).await) };
         cached(&self.hba_rules, inquiry, reuse, read).await.1
     }
 
     /// What this member's PostgreSQL and its host's files show.
     pub async fn local(&self, limit: Duration) -> (Result<Server, Unread>, Result<Host, String>) {
-        let upkeep = self.in_turn(limit, self.postgres.inspector().upkeep()).await;
+        let upkeep = queried(limit, self.postgres.inspector().upkeep()).await;
         let tls_files = upkeep.as_ref().map(|upkeep| upkeep.tls_files.clone()).unwrap_or_default();
         let events = self.events.borrow().clone();
         let host = self.host.diagnostics(tls_files, self.postgres.process().postmaster_pid(), limit).await;
         (upkeep.map(|upkeep| with_gaps(upkeep.server, &events)), host)
-    }
-
-    async fn in_turn<T>(&self, limit: Duration, query: impl Future<Output = Result<T, PgError>>) -> Result<T, Unread> {
-        // A slow query must not use up the time of the next.
-        let _turn = timeout(FACT_TIMEOUT / 10, self.session.lock()).await;
-        let result = in_time(limit, query).await?;
-        result.map_err(|error| Unread { error: error.to_string(), proves_damage: Some(error.proves_damage()) })
     }
 
     /// Connects as this member would in a leader race, and as a replica of that member would. While
@@ -326,6 +315,11 @@ async fn cached<T: Clone>(
     work: impl Future<Output = T>,
 ) -> T {
     if inquiry == Inquiry::SlowDiagnostics { cache.get_alone(reuse, work).await } else { cache.get(reuse, work).await }
+}
+
+async fn queried<T>(limit: Duration, query: impl Future<Output = Result<T, PgError>>) -> Result<T, Unread> {
+    let result = in_time(limit, query).await?;
+    result.map_err(|error| Unread { error: error.to_string(), proves_damage: Some(error.proves_damage()) })
 }
 
 async fn in_time<T>(limit: Duration, work: impl Future<Output = T>) -> Result<T, String> {

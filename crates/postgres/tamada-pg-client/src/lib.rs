@@ -12,7 +12,7 @@ mod password;
 pub mod pooler;
 
 pub use client::{CONNECT_TIMEOUT, Client, Host, Row, Rows, SslOptions, Target, connect_tcp, defaults, passfile};
-pub use client::{ResultColumn, ResultSet, Session, TlsResponse, key_refused_by_libpq, request_tls};
+pub use client::{Replication, ResultColumn, ResultSet, Session, TlsResponse, key_refused_by_libpq, request_tls};
 pub use conninfo::{ConnInfo, ConnInfoError};
 pub use error::{ClientError, INVALID_PASSWORD};
 pub use os_user::os_user_name;

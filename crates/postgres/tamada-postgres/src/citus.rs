@@ -54,6 +54,8 @@ impl Postgres {
     pub async fn citus_session(&self, database: &str) -> Result<CitusSession, PgError> {
         let mut session =
             CitusSession(self.0.connector.connect_to_database("citus", StatementTimeout::Short, Some(database)).await?);
+        // It stays open, so the short sessions must not wait for it.
+        session.0.permit = None;
         let sql = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE pid <> pg_backend_pid() \
                    AND usename = current_user AND application_name = current_setting('application_name')";
         session.run(sql, READ_TIMEOUT).await?;

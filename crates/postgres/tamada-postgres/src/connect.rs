@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_model::{Credentials, PgMajor, PostgresConfig};
-use tamada_pg_client::{Client, Host, Target};
-use tokio::sync::watch;
+use tamada_pg_client::{Client, Host, Replication, Target};
+use tokio::sync::{Semaphore, watch};
 
 use crate::address::{Addresses, Protocol};
 use crate::connect::heartbeat::Heartbeat;
@@ -27,6 +27,17 @@ use crate::{PgError, session_settings};
 const QUERY_TIMEOUT: Duration = Duration::from_secs(4);
 
 const STATEMENT_TIMEOUT_MS: u32 = 2000;
+
+/// The name of the sessions that the HA cycle and its jobs need. All others can wait.
+pub(crate) const HEARTBEAT: &str = "heartbeat";
+
+/// The other short sessions at a time. PostgreSQL reserves three slots by default, and one is left for the operator or
+/// a rewind.
+const SHORT_SESSIONS: usize = 2;
+/// How long such a session waits for its turn. A slow one, or one that opens a second, must not make the next fail.
+const TURN_TIMEOUT: Duration = Duration::from_millis(750);
+
+const TOO_MANY_CONNECTIONS: &str = "53300";
 
 const WITHOUT_LIBRARIES: &str = " -c session_preload_libraries= -c local_preload_libraries=";
 
@@ -53,6 +64,7 @@ pub(crate) struct Connector {
     server: Guarded<ServerState>,
     data: Guarded<DataState>,
     heartbeat: Arc<Heartbeat>,
+    short_sessions: Arc<Semaphore>,
     postmaster: watch::Receiver<Option<Arc<Postmaster>>>,
     /// Set before a start, and at adoption.
     pub addresses: Guarded<Addresses>,
@@ -79,6 +91,7 @@ impl Connector {
             server: server.clone(),
             data: data.clone(),
             heartbeat: Arc::default(),
+            short_sessions: Arc::new(Semaphore::new(SHORT_SESSIONS)),
             postmaster,
             addresses: Guarded::new(Addresses::new(&first, sockets(&first))),
             restored_access: Guarded::default(),
@@ -102,13 +115,13 @@ impl Connector {
         if self.data.with(|data| data.has_broken_preload) {
             target.options += WITHOUT_LIBRARIES;
         }
-        self.log_in(target, &self.config.get().superuser.former_passwords).await
+        self.open(name, target).await
     }
 
     pub async fn connect_without_libraries(&self, name: &str, timeout: StatementTimeout) -> Result<Client, PgError> {
         let mut target = self.local_target(name, timeout, None);
         target.options += WITHOUT_LIBRARIES;
-        self.log_in(target, &self.config.get().superuser.former_passwords).await
+        self.open(name, target).await
     }
 
     /// A superuser session with all of a client's libraries, optionally in another database than the configured one.
@@ -119,7 +132,7 @@ impl Connector {
         database: Option<&str>,
     ) -> Result<Client, PgError> {
         let target = self.local_target(name, statement_timeout, database);
-        self.log_in(target, &self.config.get().superuser.former_passwords).await
+        self.open(name, target).await
     }
 
     /// A superuser session that runs neither the database's libraries nor its login triggers.
@@ -129,7 +142,27 @@ impl Connector {
         if self.major() >= PgMajor::of(17) {
             target.options.push_str(" -c event_triggers=off");
         }
-        Box::pin(self.log_in(target, &self.config.get().superuser.former_passwords)).await
+        self.open(name, target).await
+    }
+
+    /// Logs in as the superuser. If an application's superuser has taken even the reserved slots, a [`HEARTBEAT`]
+    /// session takes that of a walsender.
+    async fn open(&self, name: &str, target: Target) -> Result<Client, PgError> {
+        let config = self.config.get();
+        let log_in = |target| Box::pin(self.log_in(target, &config.superuser.former_passwords));
+        let mut permit = None;
+        if name != HEARTBEAT && target.timeout.is_some() {
+            let turn = tokio::time::timeout(TURN_TIMEOUT, Arc::clone(&self.short_sessions).acquire_owned());
+            permit = turn.await.ok().and_then(Result::ok);
+        }
+        let mut client = match log_in(target.clone()).await {
+            Err(full) if name == HEARTBEAT && full.has_sqlstate(&[TOO_MANY_CONNECTIONS]) => {
+                log_in(Target { replication: Replication::Database, ..target }).await.or(Err(full))?
+            }
+            result => result?,
+        };
+        client.permit = permit;
+        Ok(client)
     }
 
     pub fn local_target(&self, name: &str, statement_timeout: StatementTimeout, database: Option<&str>) -> Target {
@@ -143,7 +176,6 @@ impl Connector {
                 StatementTimeout::Short => session_settings::superuser_options(self.major(), STATEMENT_TIMEOUT_MS),
                 StatementTimeout::Unlimited => session_settings::long_options(self.major()),
             },
-            replication: false,
             timeout: match statement_timeout {
                 StatementTimeout::Short => Some(QUERY_TIMEOUT),
                 StatementTimeout::Unlimited => None,
@@ -183,16 +215,26 @@ impl Connector {
         }
     }
 
-    /// A session on another server, as the rewind user.
+    /// A session on another server, as the rewind user. If only reserved slots are free there, as the superuser.
     pub async fn connect_to(&self, host: &str, port: u16) -> Result<Client, PgError> {
         let config = self.config.get();
+        match self.connect_as(rewind_credentials(&config), host, port).await {
+            Err(full) if config.rewind.is_some() && full.has_sqlstate(&[TOO_MANY_CONNECTIONS]) => {
+                self.connect_as(&config.superuser, host, port).await.or(Err(full))
+            }
+            result => result,
+        }
+    }
+
+    /// A session on another server, with only these credentials.
+    pub async fn connect_as(&self, credentials: &Credentials, host: &str, port: u16) -> Result<Client, PgError> {
         let target = Target {
             host: Host::new(host),
             port,
             application_name: "Patroni".to_owned(),
             options: session_settings::options(self.major(), STATEMENT_TIMEOUT_MS),
-            database: config.database.clone(),
-            ..target_for(rewind_credentials(&config))
+            database: self.config.get().database.clone(),
+            ..target_for(credentials)
         };
         connect(&target).await
     }
@@ -233,7 +275,7 @@ fn target_for(credentials: &Credentials) -> Target {
         database: String::new(),
         application_name: "Patroni".to_owned(),
         options: String::new(),
-        replication: false,
+        replication: Replication::Off,
         timeout: Some(QUERY_TIMEOUT),
         ssl,
         local: false,
@@ -248,7 +290,7 @@ pub(crate) fn over_socket(host: Host, target: &Target) -> Target {
 
 fn replication_target(config: &PostgresConfig, credentials: &Credentials) -> Target {
     Target {
-        replication: true,
+        replication: Replication::Physical,
         options: format!("-c statement_timeout={STATEMENT_TIMEOUT_MS}"),
         database: config.database.clone(),
         ..target_for(credentials)

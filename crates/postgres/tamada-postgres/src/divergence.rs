@@ -23,7 +23,7 @@ use tamada_pg_client::Client;
 
 use crate::PgError;
 use crate::configure::Configurator;
-use crate::connect::{Connector, StatementTimeout};
+use crate::connect::{Connector, HEARTBEAT, StatementTimeout};
 use crate::disk::FileOps;
 use crate::guarded::Guarded;
 use crate::inspect::data_dir::has_backup_label;
@@ -258,8 +258,8 @@ impl Histories {
     /// between the two queries would seem to have passed the fork on the old timeline.
     async fn position_of_standby(&self) -> Result<LocalPosition, PgError> {
         let mut turn = self.connector.heartbeat(self.connector.running_postmaster()?.pid).await?;
-        let live = monitor::query(&mut turn.client).await?;
-        turn.keep();
+        let live = monitor::query(turn.client()).await?;
+        drop(turn);
         let replayed = live.standby().and_then(|standby| standby.replayed);
         let lsn = replayed.ok_or_else(|| impossible("PostgreSQL runs as a primary"))?;
         let timeline = self.wal.replayed_timeline().await?;
@@ -458,7 +458,7 @@ impl Histories {
     /// Returns whether `pg_control` shows the current timeline, after running a CHECKPOINT if it does not. Until then
     /// no member can be rewound from this one.
     pub async fn checkpoint_after_promote(&self) -> Result<bool, PgError> {
-        let mut client = self.connector.connect_locally("heartbeat", StatementTimeout::Unlimited).await?;
+        let mut client = self.connector.connect_locally(HEARTBEAT, StatementTimeout::Unlimited).await?;
         let sql = "SELECT ('x' || substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8))::bit(32)::int = timeline_id \
                    FROM pg_control_checkpoint() WHERE NOT pg_is_in_recovery()";
         if client.query_row(sql).await?.boolean(0) {
@@ -472,7 +472,7 @@ impl Histories {
     pub async fn resume_replay(&self) {
         tracing::info!("Resuming paused WAL replay for PostgreSQL 14+");
         let resumed = async {
-            let mut client = self.connector.connect_locally("heartbeat", StatementTimeout::Short).await?;
+            let mut client = self.connector.connect_locally(HEARTBEAT, StatementTimeout::Short).await?;
             client.query("SELECT pg_wal_replay_resume()").await.map_err(PgError::from)
         };
         if let Err(error) = resumed.await {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use postgres_protocol::escape::{escape_identifier, escape_literal};
 use tamada_model::Secret;
 use tamada_os::clock::Deadline;
-use tamada_pg_client::{Client, Host, Target};
+use tamada_pg_client::{Client, Host, Replication, Target};
 
 use crate::connect::{Connector, StatementTimeout, connect, over_socket};
 use crate::{PgError, Postgres, pgpass};
@@ -118,7 +118,8 @@ impl Connector {
             Err(error) if is_refusal(&error) && target.password.is_some() => error,
             result => return result.inspect(|_| remember(None)),
         };
-        let may_use_peer = !target.replication && matches!(target.host, Host::Tcp(_)) && refusal.is_wrong_password();
+        let runs_sql = target.replication != Replication::Physical;
+        let may_use_peer = runs_sql && matches!(target.host, Host::Tcp(_)) && refusal.is_wrong_password();
         for way in former.iter().cloned().map(Way::Password).chain(may_use_peer.then_some(Way::Peer)) {
             match self.log_in_by(&way, &target).await {
                 Ok(client) => {

@@ -329,6 +329,9 @@ impl Postgres {
         if let Probe::Live(live) = &mut answers
             && let RecoveryStatus::Standby(standby) = &mut live.recovery
         {
+            if standby.replay_conflict.is_some() {
+                deadline.limit(self.0.startup.terminate_waiting_logins()).await;
+            }
             // A hung postmaster accepts no new connections, while the kept one still responds.
             let result = deadline.limit(self.standby_timeline(leader)).await;
             standby.timeline = result.unwrap_or_else(|| self.0.server.with(|server| server.timeline));
@@ -367,7 +370,7 @@ impl Postgres {
 
     pub(crate) async fn query_once(&self, postmaster: &Postmaster) -> Result<Live, PgError> {
         let mut turn = self.0.connector.heartbeat(postmaster.pid).await?;
-        let client = &mut turn.client;
+        let client = turn.client();
         // Read this before the query: a writer that finishes during the query may have changed what it returned.
         let is_changing = self.0.configurator.is_changing_sync_names();
         let mut live = monitor::query(client).await?;
@@ -386,7 +389,7 @@ impl Postgres {
                 Err(error) => return Err(error.into()),
             }
         }
-        turn.keep();
+        drop(turn);
         if let RecoveryStatus::Standby(standby) = &mut live.recovery {
             self.0.wal.check_local_wal(standby, mono()).await;
         }

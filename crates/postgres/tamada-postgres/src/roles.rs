@@ -9,7 +9,7 @@ use postgres_protocol::escape::{escape_identifier, escape_literal};
 use tamada_model::{Credentials, PostgresConfig};
 use tamada_pg_client::{Client, os_user_name, pooler, stored_password};
 
-use crate::connect::StatementTimeout;
+use crate::connect::{HEARTBEAT, StatementTimeout};
 use crate::job::{REWIND_FUNCTIONS, STATEMENT_TIMEOUT};
 use crate::{PgError, Postgres};
 pub(crate) use restored::{is_login_failure, refused_by_restored_data};
@@ -27,7 +27,7 @@ const RESTORED_SESSION: &str = "SET password_encryption = 'scram-sha-256'; SET s
 
 impl Postgres {
     pub(crate) async fn connect_for_roles(&self) -> Result<Client, PgError> {
-        let mut client = self.0.connector.connect_locally("heartbeat", StatementTimeout::Unlimited).await?;
+        let mut client = self.0.connector.connect_locally(HEARTBEAT, StatementTimeout::Unlimited).await?;
         client.timeout = Some(STATEMENT_TIMEOUT);
         client.disable_logging_and_sync_commit().await?;
         if self.has_restored_roles() {

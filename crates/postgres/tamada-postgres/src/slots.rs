@@ -127,7 +127,7 @@ impl Slots {
         }
         let Some(postmaster) = self.connector.postmaster() else { return Ok(false) };
         let mut turn = self.connector.heartbeat(postmaster.pid).await?;
-        let mut existing = monitor::slots(&mut turn.client).await?;
+        let mut existing = monitor::slots(turn.client()).await?;
         self.mark_lost(&mut existing);
         self.mark_origins(&mut existing, plan.place == SlotServerRole::Primary);
         self.server.with(|server| server.slots = None);
@@ -138,9 +138,8 @@ impl Slots {
             {
                 self.consumers.with(|consumers| consumers.recreated.insert(name.clone()));
             }
-            created |= self.perform(&mut turn.client, action, plan, &existing).await?;
+            created |= self.perform(turn.client(), action, plan, &existing).await?;
         }
-        turn.keep();
         Ok(created)
     }
 
@@ -216,7 +215,7 @@ impl Slots {
         let quoted = escape_literal(name);
         let sql = format!(
             "SELECT pg_create_physical_replication_slot({quoted}, true) \
-             WHERE NOT EXISTS (SELECT 1 FROM pg_replication_slots WHERE slot_name = {quoted})"
+             WHERE NOT EXISTS (SELECT 1 FROM pg_get_replication_slots() WHERE slot_name = {quoted})"
         );
         match client.query(&sql).await {
             Err(ClientError::Refused { message, .. }) => {
@@ -397,8 +396,8 @@ fn logical_kind(database: &str, plugin: &str) -> String {
 /// Returns whether the slot is gone. An active slot cannot be dropped; the next HA cycle tries again.
 async fn drop_slot(client: &mut Client, name: &str) -> Result<bool, PgError> {
     let sql = format!(
-        "SELECT active, CASE WHEN NOT active THEN pg_drop_replication_slot(slot_name) END FROM pg_replication_slots \
-         WHERE slot_name = {}",
+        "SELECT active, CASE WHEN NOT active THEN pg_drop_replication_slot(slot_name) END \
+         FROM pg_get_replication_slots() WHERE slot_name = {}",
         escape_literal(name)
     );
     match client.query_row(&sql).await {

@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use crate::PgError;
 use crate::configure::Configurator;
 use crate::configure::parameters::{SYNC_NAMES, manages_sync_names};
-use crate::connect::{Connector, StatementTimeout};
+use crate::connect::{Connector, HEARTBEAT, StatementTimeout};
 use crate::disk::FileOps;
 use crate::guarded::Guarded;
 use crate::hba::Hba;
@@ -34,7 +34,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The setting, whether the server is in recovery, whether a walsender has become synchronous, and the version.
 const SYNC_STATE: &str = "\
 SELECT current_setting('synchronous_standby_names'), pg_is_in_recovery(),
-       EXISTS (SELECT FROM pg_stat_replication WHERE sync_state IN ('sync', 'quorum')),
+       EXISTS (SELECT FROM pg_stat_get_wal_senders() WHERE sync_state IN ('sync', 'quorum')),
        current_setting('server_version_num')";
 /// How long to wait for a walsender to become synchronous. None may be connected.
 const WALSENDER_TIMEOUT: Duration = Duration::from_millis(100);
@@ -82,8 +82,8 @@ impl SyncStandbys {
     /// standby synchronous while `/sync` names another, which could then be promoted without acknowledged commits.
     ///
     /// # Errors
-    /// The server is not running or cannot be queried, the file cannot be written, or `ALTER SYSTEM` overrides the
-    /// value.
+    /// The server is not running, the file cannot be written, or `ALTER SYSTEM` overrides the value. Only a value that
+    /// names standbys needs a session.
     pub async fn set_sync_names(&self, names: SyncNames) -> Result<(), PgError> {
         let _in_progress = self.configurator.changing_sync_names();
         // A replica gets the parameter only just before its promotion.
@@ -117,7 +117,11 @@ impl SyncStandbys {
         }
         let (deadline, walsender_deadline) = (Deadline::after(APPLY_TIMEOUT), Deadline::after(WALSENDER_TIMEOUT));
         loop {
-            let row = self.connector.heartbeat_row(SYNC_STATE).await?;
+            let row = match self.connector.heartbeat_row(SYNC_STATE).await {
+                // The reload alone releases the commits, and the next probe that succeeds compares the value.
+                Err(_) if text.is_empty() => return Ok(()),
+                row => row?,
+            };
             let active = row.text(0);
             let is_async = text.is_empty() || row.boolean(1);
             if active == text && (is_async || row.boolean(2) || walsender_deadline.has_passed()) {
@@ -140,7 +144,7 @@ impl SyncStandbys {
 
     async fn release_waiters(&self) -> Result<(), PgError> {
         match self.connector.heartbeat_row(RELEASE_WAITERS).await {
-            Err(error) if error.is_wraparound() => self.connector.heartbeat_row(RELEASE_WITHOUT_ID).await.map(drop),
+            Err(PgError::Refused { .. }) => self.connector.heartbeat_row(RELEASE_WITHOUT_ID).await.map(drop),
             result => result.map(drop),
         }
     }
@@ -151,10 +155,10 @@ impl SyncStandbys {
     /// it has reloaded. A promotion that waits for synchronous replication to take effect would stall for the minutes
     /// of a spread checkpoint.
     async fn hurry_checkpointer(&self) -> Result<(), PgError> {
-        let is_idle =
-            "SELECT wait_event = 'CheckpointerMain' FROM pg_stat_activity WHERE backend_type = 'checkpointer'";
+        let is_idle = "SELECT wait_event = 'CheckpointerMain' FROM pg_stat_get_activity(NULL) \
+             WHERE backend_type = 'checkpointer'";
         if !self.connector.heartbeat_row(is_idle).await?.boolean(0) {
-            let mut session = self.connector.connect_locally("heartbeat", StatementTimeout::Unlimited).await?;
+            let mut session = self.connector.connect_locally(HEARTBEAT, StatementTimeout::Unlimited).await?;
             // Ends with the checkpoint, or with the server. The result is not needed.
             tokio::spawn(async move { session.query("CHECKPOINT").await });
         }
@@ -235,7 +239,7 @@ impl SyncStandbys {
 ///
 /// The row is in a catalog that no login reads. Near wraparound, taking an ID logs a warning, which reads `pg_database`.
 /// With a page of that locked, the backend would wait for itself, and every login for it.
-const RELEASE_WAITERS: &str = "SET LOCAL synchronous_commit TO local; SELECT txid_current(); \
-     SELECT FROM pg_language WHERE lanname = 'internal' FOR KEY SHARE SKIP LOCKED";
-/// A record that needs no transaction ID. It is flushed a little later, and logged.
+const RELEASE_WAITERS: &str = "SET LOCAL synchronous_commit TO local; SET LOCAL lock_timeout TO 10; \
+     SELECT txid_current(); SELECT FROM pg_language WHERE lanname = 'internal' FOR KEY SHARE SKIP LOCKED";
+/// A record that needs neither a transaction ID nor a lock. It is flushed a little later, and logged.
 const RELEASE_WITHOUT_ID: &str = "SELECT pg_create_restore_point('tamada: synchronous standbys changed')";

@@ -1,8 +1,8 @@
 //! A small client for PostgreSQL's wire protocol: connect, query, read rows as text.
 //!
 //! The agent sends a few fixed queries, some of them in replication mode, which `tokio-postgres` does not support. The
-//! simple query protocol serves both kinds in one round trip, without type lookups or a background task. After a call
-//! has timed out or its future was dropped, the client is out of sync with the server and must be dropped.
+//! simple query protocol serves both kinds in one round trip, without type lookups or a background task. After a query
+//! has timed out or its future was dropped, the next one first discards its reply.
 
 mod authentication;
 pub mod defaults;
@@ -23,6 +23,7 @@ use postgres_protocol::message::frontend;
 use tamada_model::{PgVersion, Secret};
 use tamada_net::tls::PeerAlert;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::sync::OwnedSemaphorePermit;
 
 pub use rows::{Row, Rows};
 pub use session::{ResultColumn, ResultSet, Session};
@@ -51,14 +52,23 @@ pub struct Target {
     pub application_name: String,
     /// Command-line options of the session: `-c statement_timeout=2000 …`.
     pub options: String,
-    /// Replication mode: IDENTIFY_SYSTEM and TIMELINE_HISTORY instead of SQL.
-    pub replication: bool,
+    pub replication: Replication,
     /// The timeout of each query; `None` if the caller enforces its own.
     pub timeout: Option<Duration>,
     /// An option that is missing here has libpq's default.
     pub ssl: SslOptions,
     /// Whether this is the agent's own server.
     pub local: bool,
+}
+
+/// libpq's option `replication`. A walsender counts against `max_wal_senders` instead of `max_connections`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Replication {
+    Off,
+    /// IDENTIFY_SYSTEM and TIMELINE_HISTORY instead of SQL.
+    Physical,
+    /// A walsender that also runs SQL. `pg_hba.conf` treats it as an ordinary session.
+    Database,
 }
 
 impl Target {
@@ -78,6 +88,11 @@ pub struct Client {
     at: String,
     pub timeout: Option<Duration>,
     pub version: PgVersion,
+    pub replication: Replication,
+    /// Released with the connection, for a caller that limits its sessions.
+    pub permit: Option<OwnedSemaphorePermit>,
+    /// A query was sent, and its reply has not been read to the end.
+    awaits_reply: bool,
     /// What the server has reported at the login.
     parameters: Vec<(String, String)>,
     /// The login is complete, and no message is half sent.
@@ -117,6 +132,8 @@ impl Client {
         let mut request = BytesMut::new();
         frontend::query(sql, &mut request).map_err(|error| unreachable(&self.at, error))?;
         let result = async {
+            self.discard_reply().await?;
+            self.awaits_reply = true;
             self.send(&request).await?;
             self.read_results().await
         };
@@ -124,6 +141,25 @@ impl Client {
             Some(timeout) => tokio::time::timeout(timeout, result).await.unwrap_or(Err(ClientError::TimedOut(timeout))),
             None => result.await,
         }
+    }
+
+    /// Whether the last query has its reply, so that the server is ready for the next.
+    pub fn is_idle(&self) -> bool {
+        !self.awaits_reply
+    }
+
+    /// Waits for the reply to an abandoned query, if there is one. Fails only if the connection is of no further use.
+    pub async fn discard_reply(&mut self) -> Result<(), ClientError> {
+        if self.is_idle() {
+            return Ok(());
+        }
+        if !self.can_terminate {
+            return Err(unreachable(&self.at, "a query was sent only in part"));
+        }
+        // TLS may still hold the end of the query.
+        self.send(&[]).await?;
+        let reply = self.read_results().await;
+        if self.is_idle() { Ok(()) } else { reply.map(drop) }
     }
 
     /// The rows of the last statement that returns any set.
@@ -197,7 +233,10 @@ impl Client {
                     }
                 }
                 Message::ErrorResponse(body) => server_failure = Some(server_error(&self.at, body.fields())),
-                Message::ReadyForQuery(_) => return server_failure.map_or(Ok(sets), Err),
+                Message::ReadyForQuery(_) => {
+                    self.awaits_reply = false;
+                    return server_failure.map_or(Ok(sets), Err);
+                }
                 // Notices, parameter changes and command tags are not needed.
                 _ => {}
             }

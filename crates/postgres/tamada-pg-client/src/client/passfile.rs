@@ -20,7 +20,7 @@ pub(super) fn find(target: &Target) -> Result<Secret, String> {
     let bytes = fs::read(&path).map_err(|error| format!("{file} cannot be read: {error}"))?;
     let (host, port) = (target.host.to_string(), target.port.to_string());
     let alias = if is_localhost(target) { "localhost" } else { &host };
-    let database = if target.replication { "replication" } else { &target.database };
+    let database = if target.replication == super::Replication::Physical { "replication" } else { &target.database };
     let names: [&[&str]; 4] = [&[&host, alias], &[&port], &[&target.database, database], &[&target.user]];
     password_in(&String::from_utf8_lossy(&bytes), names).ok_or_else(|| format!("{file} has no matching line"))
 }

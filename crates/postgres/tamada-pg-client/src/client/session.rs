@@ -8,7 +8,7 @@ use postgres_protocol::message::backend::{DataRowBody, Message, RowDescriptionBo
 use postgres_protocol::message::frontend;
 use tamada_model::{POSTGRES_PORT, PgVersion, Secret};
 
-use super::{Client, Host, Row, Target, server_error, unreachable};
+use super::{Client, Host, Replication, Row, Target, server_error, unreachable};
 use crate::{ClientError, ConnInfo};
 
 /// libpq has no default limit; a command that a script runs should end.
@@ -139,7 +139,7 @@ fn target(info: &ConnInfo) -> Result<Target, ClientError> {
         user,
         application_name: application_name.unwrap_or_default().to_owned(),
         options: info.get("options").unwrap_or_default().to_owned(),
-        replication: false,
+        replication: Replication::Off,
         timeout: None,
         ssl,
         local: false,

@@ -9,7 +9,7 @@ use tamada_net::error_chain::chain;
 
 use super::authentication::authenticate;
 use super::stream::{Negotiated, Stream};
-use super::{Client, Host, Target, server_error};
+use super::{Client, Host, Replication, Target, server_error};
 use crate::ClientError;
 
 /// A login takes about a kilobyte, and the server is not authenticated until it ends.
@@ -86,6 +86,9 @@ async fn start(stream: Stream, target: &Target, security: Security) -> Result<Cl
         at: target.at(),
         timeout: target.timeout,
         version,
+        replication: target.replication,
+        permit: None,
+        awaits_reply: false,
         parameters: Vec::new(),
         can_terminate: false,
         budget: MAX_LOGIN_BYTES,
@@ -109,8 +112,10 @@ fn parameters(target: &Target) -> Vec<(&str, &str)> {
     if !target.options.is_empty() {
         parameters.push(("options", target.options.as_str()));
     }
-    if target.replication {
-        parameters.push(("replication", "true"));
+    match target.replication {
+        Replication::Off => {}
+        Replication::Physical => parameters.push(("replication", "true")),
+        Replication::Database => parameters.push(("replication", "database")),
     }
     parameters
 }

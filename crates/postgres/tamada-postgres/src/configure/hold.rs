@@ -11,7 +11,7 @@ use tamada_pg_client::Client;
 
 use super::parameters::Parameters;
 use super::{Configurator, files};
-use crate::connect::StatementTimeout;
+use crate::connect::{HEARTBEAT, StatementTimeout};
 use crate::{PgError, wal};
 
 const FILE: &str = "tamada.hold";
@@ -68,7 +68,7 @@ impl Configurator {
     /// On a server that has paused at its target: holds what its promotion would start. Returns whether it has to be
     /// restarted for that.
     pub(crate) async fn hold_at_target(&self) -> Result<bool, PgError> {
-        let mut client = self.connector.connect_locally("heartbeat", StatementTimeout::Unlimited).await?;
+        let mut client = self.connector.connect_locally(HEARTBEAT, StatementTimeout::Unlimited).await?;
         client.timeout = Some(self.config.get().retry_timeout);
         // An extension's parameter is listed only if its library is loaded.
         let settings = client.query_rows("SELECT name, setting FROM pg_catalog.pg_settings").await?;

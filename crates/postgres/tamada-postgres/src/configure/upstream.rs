@@ -16,7 +16,7 @@ use tamada_pg_client::dsn::{DEFAULTS, Dsn};
 use super::pending::Step;
 use super::recovery::Recovery;
 use crate::callbacks::Callback;
-use crate::connect::StatementTimeout;
+use crate::connect::{HEARTBEAT, StatementTimeout};
 use crate::divergence::missing_wal;
 use crate::supervisor::conf_path;
 use crate::{PgError, Postgres};
@@ -211,7 +211,7 @@ impl Postgres {
         if self.0.conf.with(|conf| compare(&conf.recovery, &shown, None, major)) == RecoveryMatch::Same {
             return Ok(shown);
         }
-        let mut client = self.0.connector.connect_locally("heartbeat", StatementTimeout::Short).await?;
+        let mut client = self.0.connector.connect_locally(HEARTBEAT, StatementTimeout::Short).await?;
         Ok(self.settings_in(&client.query(RECOVERY_SETTINGS).await?.concat()))
     }
 

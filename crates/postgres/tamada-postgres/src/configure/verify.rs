@@ -20,7 +20,7 @@ use super::parameters::{Parameters, SYNC_NAMES, manages_sync_names};
 use super::pending::Step;
 use super::{Configurator, controlled, files, hold, recovery};
 use crate::PgError;
-use crate::connect::StatementTimeout;
+use crate::connect::{HEARTBEAT, StatementTimeout};
 use crate::process::pid_file::{self, Status};
 
 const QUERY: &str = "\
@@ -91,7 +91,7 @@ impl Configurator {
 
     /// Uses a connection of its own: the monitoring connection may be the last one that `pg_hba.conf` has let in.
     async fn query_server_view(&self, config: &PostgresConfig) -> Result<ServerView, PgError> {
-        let mut client = self.connector.connect_locally("heartbeat", StatementTimeout::Short).await?;
+        let mut client = self.connector.connect_locally(HEARTBEAT, StatementTimeout::Short).await?;
         let mut results = client.query(QUERY).await?.into_iter();
         let mut next = || results.next().unwrap_or_default();
         let mut view = ServerView {

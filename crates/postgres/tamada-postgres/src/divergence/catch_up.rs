@@ -12,7 +12,6 @@ use tamada_os::clock::{Deadline, mono};
 use tamada_pg_client::{ClientError, ConnInfo};
 
 use super::Histories;
-use crate::connect::StatementTimeout;
 use crate::inspect::startup_process::{self, Activity};
 use crate::inspect::wal_sample::{self, SegmentPosition};
 use crate::inspect::{history, replication_commands};
@@ -189,9 +188,8 @@ impl Histories {
 
     async fn query_startup_process(&self, position: Lsn, timeline: Timeline) -> Result<Recovering, PgError> {
         let sql = "SELECT current_setting('primary_conninfo'), current_setting('restore_command'), wait_event, pid \
-                   FROM pg_stat_activity WHERE backend_type = 'startup'";
-        let row =
-            self.connector.connect_locally("replication check", StatementTimeout::Short).await?.query_row(sql).await?;
+                   FROM pg_stat_get_activity(NULL) WHERE backend_type = 'startup'";
+        let row = self.connector.heartbeat_row(sql).await?;
         let place = self.wal.segment_size().and_then(|size| SegmentPosition::at(position, size));
         Ok(Recovering {
             position,

@@ -50,7 +50,7 @@ SELECT CASE WHEN pg_is_in_recovery() THEN 0
        CASE WHEN pg_is_in_recovery() THEN NULL ELSE pg_current_wal_flush_lsn() END,
        CASE WHEN pg_is_in_recovery() AND (pg_last_wal_receive_lsn() IS NULL OR status IS DISTINCT FROM 'streaming'
                                           OR pg_last_wal_replay_lsn() < pg_last_wal_receive_lsn())
-       THEN (SELECT coalesce(wait_event, '') FROM pg_stat_activity WHERE backend_type = 'startup'
+       THEN (SELECT coalesce(wait_event, '') FROM pg_stat_get_activity(NULL) WHERE backend_type = 'startup'
              ORDER BY backend_start DESC LIMIT 1) END,
        pg_last_wal_replay_lsn(), pg_last_wal_receive_lsn(),
        CASE WHEN pg_is_in_recovery() THEN pg_is_wal_replay_paused() ELSE false END,
@@ -60,36 +60,42 @@ SELECT CASE WHEN pg_is_in_recovery() THEN 0
        status, received_tli, written_lsn, slot_name, conninfo, latest_end_lsn,
        current_setting('synchronous_standby_names'), current_setting('synchronous_commit'),
        CASE WHEN current_setting('synchronous_standby_names') <> ''
-       THEN (SELECT wait_event FROM pg_stat_activity WHERE backend_type = 'checkpointer'
+       THEN (SELECT wait_event FROM pg_stat_get_activity(NULL) WHERE backend_type = 'checkpointer'
              ORDER BY backend_start DESC LIMIT 1) END,
        CASE WHEN current_setting('synchronous_commit') = 'remote_apply'
-       THEN EXISTS (SELECT FROM pg_stat_activity WHERE wait_event = 'SyncRep') ELSE false END,
+       THEN EXISTS (SELECT FROM pg_stat_get_activity(NULL) WHERE wait_event = 'SyncRep') ELSE false END,
        CASE WHEN current_setting('synchronous_standby_names') <> ''
-       THEN (SELECT (extract(epoch from max(backend_start)) * 1000000)::bigint FROM pg_stat_activity
+       THEN (SELECT (extract(epoch from max(backend_start)) * 1000000)::bigint FROM pg_stat_get_activity(NULL)
              WHERE backend_type = 'checkpointer') END,
        pid
   FROM pg_stat_get_wal_receiver();";
 
-/// A walsender takes its slot before it streams, so the slots are read after the senders.
+/// A walsender takes its slot before it streams, so the slots are read after the senders. The agent's own sessions may
+/// be walsenders too.
 const SENDERS: &str = "\
-SELECT pid, usename, application_name, client_addr, state, sync_state, sync_priority, write_lsn, flush_lsn, replay_lsn,
-       (SELECT max(slot_name::text) FROM pg_replication_slots WHERE active_pid = pid),
-       (SELECT bool_or(slot_type = 'logical') FROM pg_replication_slots WHERE active_pid = pid)
-  FROM pg_stat_replication;";
+SELECT pid, pg_get_userbyid(usesysid), application_name, client_addr, sender.state, sync_state, sync_priority,
+       write_lsn, flush_lsn, replay_lsn,
+       (SELECT max(slot_name::text) FROM pg_get_replication_slots() WHERE active_pid = pid),
+       (SELECT bool_or(slot_type = 'logical') FROM pg_get_replication_slots() WHERE active_pid = pid)
+  FROM pg_stat_get_activity(NULL) JOIN pg_stat_get_wal_senders() AS sender USING (pid)
+ WHERE datid IS NULL OR application_name <> 'Patroni heartbeat';";
+
+/// Like `pg_get_userbyid`, this reads the session's cache, which needs no lock. 1262 is the OID of `pg_database`.
+const DATABASE: &str = "(pg_identify_object_as_address(1262, datoid, 0)).object_names[1]";
 
 fn slots_sql(major: PgMajor) -> String {
     let failover = if major >= PgMajor::of(17) { "failover, synced" } else { "false, false" };
     format!(
-        "SELECT slot_name, slot_type, active, xmin, catalog_xmin, restart_lsn, confirmed_flush_lsn, database, plugin, \
-         wal_status, {failover}, current_setting('max_slot_wal_keep_size') <> '-1' \
-         FROM pg_replication_slots WHERE NOT temporary"
+        "SELECT slot_name, slot_type, active, xmin, catalog_xmin, restart_lsn, confirmed_flush_lsn, {DATABASE}, \
+         plugin, wal_status, {failover}, current_setting('max_slot_wal_keep_size') <> '-1' \
+         FROM pg_get_replication_slots() WHERE NOT temporary"
     )
 }
 
 /// A standby's copy stays temporary until the primary's slot needs nothing that the standby lacks. A promotion drops
 /// temporary copies.
 const FAILOVER_SLOTS: &str = "\
-SELECT slot_name FROM pg_replication_slots
+SELECT slot_name FROM pg_get_replication_slots()
  WHERE failover AND NOT temporary AND invalidation_reason IS NULL AND (synced OR NOT pg_is_in_recovery())";
 
 fn sql(major: PgMajor) -> String {

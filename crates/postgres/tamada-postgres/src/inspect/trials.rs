@@ -65,8 +65,9 @@ impl Inspector {
     }
 
     pub async fn try_rewind_login(&self, host: &str, port: u16) -> Result<(), PgError> {
-        self.connector.connect_to(host, port).await?.query(REWIND_CALLS).await?;
-        check_key(rewind_credentials(&self.config.get()), host)
+        let config = self.config.get();
+        self.connector.connect_as(rewind_credentials(&config), host, port).await?.query(REWIND_CALLS).await?;
+        check_key(rewind_credentials(&config), host)
     }
 
     /// The statement that gives the user of this section the privilege for whose lack PostgreSQL has sent this error.

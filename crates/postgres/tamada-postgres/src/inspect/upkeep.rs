@@ -33,7 +33,7 @@ const SLOTS: &str = "WITH present AS MATERIALIZED (SELECT DISTINCT \
         to_json(slot) ->> 'failover' = 'true' AND current_setting('synchronized_standby_slots', true) <> '', false) END, \
     CASE WHEN NOT active AND oldest < newest THEN (SELECT restart_lsn FROM present \
         WHERE start >= oldest AND start < newest HAVING count(*) * segment < newest - oldest) END, restart_lsn \
-    FROM pg_catalog.pg_replication_slots AS slot, pg_size_bytes(current_setting('wal_segment_size')) AS segment, \
+    FROM pg_get_replication_slots() AS slot, pg_size_bytes(current_setting('wal_segment_size')) AS segment, \
         pg_wal_lsn_diff(CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_lsn() END, \
             restart_lsn) AS retained, pg_wal_lsn_diff(restart_lsn, '0/0') AS needed, \
         LATERAL (SELECT div(needed, segment) * segment, div(needed + retained, segment) * segment) AS span (oldest, newest) \

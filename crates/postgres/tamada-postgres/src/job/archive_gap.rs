@@ -16,7 +16,7 @@ use crate::{PgError, Postgres, local_wal};
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The wait event is read before the position, which is final if the event shows the end of the WAL.
-const REPLAY: &str = "SELECT (SELECT wait_event FROM pg_catalog.pg_stat_activity WHERE backend_type = 'startup' \
+const REPLAY: &str = "SELECT (SELECT wait_event FROM pg_stat_get_activity(NULL) WHERE backend_type = 'startup' \
      ORDER BY backend_start DESC LIMIT 1), pg_catalog.pg_last_wal_replay_lsn(), \
      pg_catalog.pg_is_wal_replay_paused() OR current_setting('recovery_min_apply_delay') <> '0'";
 

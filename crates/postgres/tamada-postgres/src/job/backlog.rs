@@ -9,7 +9,7 @@ use tamada_os::clock::{Deadline, Stopwatch};
 use tamada_pg_client::{Client, Row};
 
 use super::stop::checkpoint_before_shutdown;
-use crate::connect::StatementTimeout;
+use crate::connect::{HEARTBEAT, StatementTimeout};
 use crate::{PgError, Postgres};
 
 /// The WAL since the last checkpoint began stands for the pages that it has left dirty. No row on a standby.
@@ -48,7 +48,7 @@ impl Postgres {
         timeout: Option<Duration>,
     ) -> Result<(), PgError> {
         let deadline = Deadline::after(timeout.unwrap_or(LIMIT).min(LIMIT));
-        let mut client = self.0.connector.connect_locally("heartbeat", StatementTimeout::Unlimited).await?;
+        let mut client = self.0.connector.connect_locally(HEARTBEAT, StatementTimeout::Unlimited).await?;
         let mut took = self.timed_checkpoint(&mut client).await?;
         if preparation == Preparation::OneCheckpoint {
             return Ok(());

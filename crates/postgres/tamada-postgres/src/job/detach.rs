@@ -27,7 +27,7 @@ const UNBLOCK_TIMEOUT: Duration = Duration::from_secs(30);
 const UNBLOCK_INTERVAL: Duration = Duration::from_millis(25);
 
 /// No row after a promotion, or once the standby streams again.
-const REPLAY_WAIT: &str = "SELECT COALESCE(wait_event, '') FROM pg_catalog.pg_stat_activity \
+const REPLAY_WAIT: &str = "SELECT COALESCE(wait_event, '') FROM pg_stat_get_activity(NULL) \
      WHERE backend_type = 'startup' AND NOT EXISTS (TABLE pg_catalog.pg_stat_wal_receiver)";
 
 impl Postgres {

@@ -14,7 +14,7 @@ use tamada_os::clock::Deadline;
 use tamada_pg_client::Row;
 
 use super::{JobHandle, Outcome};
-use crate::connect::StatementTimeout;
+use crate::connect::{HEARTBEAT, StatementTimeout};
 use crate::inspect::history;
 use crate::markers::Marker;
 use crate::{PgError, Postgres, wal};
@@ -138,7 +138,7 @@ impl Postgres {
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        let mut client = self.0.connector.connect_locally("heartbeat", StatementTimeout::Unlimited).await?;
+        let mut client = self.0.connector.connect_locally(HEARTBEAT, StatementTimeout::Unlimited).await?;
         client.timeout = Some(super::STATEMENT_TIMEOUT);
         let failures = |row: &Row| row.number::<u64>(1).unwrap_or_default();
         let mut before = client.query_row(ARCHIVER).await?;

@@ -13,7 +13,7 @@ use tokio::process::Command;
 use super::{JobHandle, Outcome};
 use crate::address::Protocol;
 use crate::configure::files;
-use crate::connect::StatementTimeout;
+use crate::connect::{HEARTBEAT, StatementTimeout};
 use crate::state::BootstrapState;
 use crate::{PgError, Postgres, bootstrap_record, pgpass, roles};
 
@@ -71,7 +71,7 @@ impl Postgres {
     pub(super) async fn check_restored_login(&self, handle: &JobHandle) -> Result<(), PgError> {
         let deadline = Deadline::after(super::STATEMENT_TIMEOUT);
         while !deadline.has_passed() && self.postmaster().is_some() && !handle.cancel.is_cancelled() {
-            match self.0.connector.connect_locally("heartbeat", StatementTimeout::Short).await {
+            match self.0.connector.connect_locally(HEARTBEAT, StatementTimeout::Short).await {
                 Ok(_) => break,
                 Err(error) if roles::is_login_failure(&error) => {
                     self.0.jobs.copy_layout.set(None);
@@ -150,7 +150,7 @@ impl Postgres {
     /// Whether the server runs with another `hot_standby` than wanted, which only a restart can change.
     async fn needs_restart(&self, parameters: &BTreeMap<String, String>) -> bool {
         let result = async {
-            let mut client = self.0.connector.connect_locally("heartbeat", StatementTimeout::Short).await?;
+            let mut client = self.0.connector.connect_locally(HEARTBEAT, StatementTimeout::Short).await?;
             client.query_row("SELECT current_setting('hot_standby')").await.map_err(PgError::from)
         };
         let running = result.await.ok().and_then(|row| row.get(0).map(str::to_owned));

@@ -130,7 +130,7 @@ impl Postgres {
 }
 
 const REPLAY_STATUS: &str = "SELECT pg_catalog.pg_is_in_recovery(), pg_catalog.pg_last_wal_replay_lsn(), \
-     (SELECT wait_event FROM pg_catalog.pg_stat_activity WHERE backend_type = 'startup' \
+     (SELECT wait_event FROM pg_stat_get_activity(NULL) WHERE backend_type = 'startup' \
       ORDER BY backend_start DESC LIMIT 1)";
 
 /// pg_ctl writes a file and sends a signal.

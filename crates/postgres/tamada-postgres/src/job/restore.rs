@@ -32,7 +32,7 @@ use super::{JobHandle, Outcome};
 use crate::callbacks::Callback;
 use crate::configure::recovery::{Recovery, Signal};
 use crate::configure::{controlled, files};
-use crate::connect::StatementTimeout;
+use crate::connect::{HEARTBEAT, StatementTimeout};
 use crate::inspect::history;
 use crate::inspect::recovery_log::{self, RecoveryEnd, RecoveryLog};
 use crate::markers::{Marker, Markers};
@@ -318,7 +318,7 @@ impl Postgres {
     /// A query in a session of its own. `timeout` includes the login.
     pub(super) async fn query_within(&self, timeout: Duration, query: &str) -> Result<Vec<Vec<Row>>, PgError> {
         let results = async {
-            let mut client = self.0.connector.connect_locally("heartbeat", StatementTimeout::Unlimited).await?;
+            let mut client = self.0.connector.connect_locally(HEARTBEAT, StatementTimeout::Unlimited).await?;
             Ok(client.query(query).await?)
         };
         tokio::time::timeout(timeout, results).await.map_err(|_| PgError::TimedOut(timeout))?

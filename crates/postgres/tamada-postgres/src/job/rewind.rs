@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use tamada_model::UpstreamMember;
 use tamada_model::{
-    ControlState, JobEnd, KeptCommits, Lineage, POSTGRES_PORT, PgMajor, State, StopMode, Timeline, Upstream,
+    ControlState, Credentials, JobEnd, KeptCommits, Lineage, POSTGRES_PORT, PgMajor, State, StopMode, Timeline,
+    Upstream,
 };
 use tamada_os::clock::Deadline;
 use tamada_pg_client::{Client, ClientError, dsn};
@@ -346,13 +347,21 @@ impl Postgres {
         let restores_itself = in_files.is_some() && self.can_restore_target_wal();
         // A former primary's files have no recovery parameters.
         let restore_command = in_files.or_else(|| self.restore_command());
+        let config = self.config();
+        let mut credentials = rewind_credentials(&config);
         loop {
-            let output = self.run_once(from, restores_itself, handle).await?;
+            let output = self.run_once(from, credentials, restores_itself, handle).await?;
             tracing::info!("pg_rewind exit code={}", output.code);
             tracing::info!(" stdout={}", output.stdout.trim());
             tracing::info!(" stderr={}", output.stderr.trim());
             if output.ok() {
                 return Ok(Ok(()));
+            }
+            // Reads pg_rewind's progress. The source has just admitted the agent, so the rewind user may lack a slot.
+            if !output.stderr.contains("connected to server") && credentials.username != config.superuser.username {
+                tracing::info!("pg_rewind could not connect; trying the superuser, who may use the reserved slots");
+                credentials = &config.superuser;
+                continue;
             }
             if self.0.archiver.return_kept_segment(&output.stderr, MIN_FREE_MB << 20).await {
                 continue;
@@ -374,11 +383,11 @@ impl Postgres {
     async fn run_once(
         &self,
         from: &UpstreamMember,
+        credentials: &Credentials,
         restores_itself: bool,
         handle: &JobHandle,
     ) -> Result<Output, PgError> {
         let config = self.config();
-        let credentials = rewind_credentials(&config);
         let mut dsn = dsn::to_server(&from.host, from.port, credentials);
         dsn.set("dbname", &config.database);
         dsn.set("target_session_attrs", "read-write");

@@ -22,7 +22,7 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The command line has the target after the restart below, and in a point-in-time recovery.
 const RECOVERY: &str = "SELECT setting = 'latest' AND source <> 'command line', current_setting('restore_command'), \
-     (SELECT wait_event = 'RecoveryRetrieveRetryInterval' FROM pg_catalog.pg_stat_activity \
+     (SELECT wait_event = 'RecoveryRetrieveRetryInterval' FROM pg_stat_get_activity(NULL) \
       WHERE backend_type = 'startup' ORDER BY backend_start DESC LIMIT 1) \
      FROM pg_catalog.pg_settings WHERE name = 'recovery_target_timeline'";
 

@@ -19,9 +19,9 @@ use crate::PgError;
 const POSITIONS: &str = "\
 SELECT slot_name, confirmed_flush_lsn,
        (SELECT substring(query FROM '(?i)^ *START_REPLICATION +SLOT +[^ ]+ +LOGICAL +([0-9a-f]+/[0-9a-f]+)')
-          FROM pg_stat_activity WHERE pid = active_pid),
+          FROM pg_stat_get_activity(NULL) WHERE pid = active_pid),
        pg_current_wal_insert_lsn()
-  FROM pg_replication_slots WHERE slot_type = 'logical' AND NOT temporary AND NOT pg_is_in_recovery()";
+  FROM pg_get_replication_slots() WHERE slot_type = 'logical' AND NOT temporary AND NOT pg_is_in_recovery()";
 
 const MAX_SHUTDOWNS: usize = 16;
 
@@ -165,9 +165,7 @@ impl Slots {
             return Ok(false);
         }
         let Some(postmaster) = self.connector.postmaster() else { return Ok(false) };
-        let mut turn = self.connector.heartbeat(postmaster.pid).await?;
-        let rows = turn.client.query(POSITIONS).await?.concat();
-        turn.keep();
+        let rows = self.connector.heartbeat(postmaster.pid).await?.client().query(POSITIONS).await?.concat();
         self.consumers.with(|consumers| {
             let watch = &mut consumers.watch;
             let known = watch.gaps.len();

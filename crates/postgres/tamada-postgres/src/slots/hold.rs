@@ -76,7 +76,7 @@ impl Slots {
             let command = escape_literal(&command);
             self.connector
                 .heartbeat_row(&format!(
-                    "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE query = {command}"
+                    "SELECT pg_terminate_backend(pid) FROM pg_stat_get_activity(NULL) WHERE query = {command}"
                 ))
                 .await?;
         }

@@ -8,10 +8,11 @@ use tamada_model::{PgMajor, SlotPlan};
 use super::Slots;
 use crate::PgError;
 
-const TERMINATE_WORKER: &str = "SELECT pg_catalog.pg_terminate_backend(pid) FROM pg_catalog.pg_stat_activity \
+const TERMINATE_WORKER: &str = "SELECT pg_catalog.pg_terminate_backend(pid) FROM pg_stat_get_activity(NULL) \
      WHERE backend_type = 'slotsync worker'";
 const IS_ABANDONED: &str = "wait_event LIKE 'Libpq%' \
-     AND backend_start < (SELECT max(backend_start) FROM pg_catalog.pg_stat_activity WHERE backend_type = 'walreceiver')";
+     AND backend_start < (SELECT max(backend_start) FROM pg_stat_get_activity(NULL) \
+     WHERE backend_type = 'walreceiver')";
 
 #[derive(Default)]
 pub(crate) struct NativeSync {

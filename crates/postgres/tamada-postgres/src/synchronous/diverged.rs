@@ -10,8 +10,8 @@ const HAS_LEFT_PROMOTION_SEGMENT: &str = "pg_catalog.pg_walfile_name(pg_catalog.
 
 /// On a primary, `pg_last_wal_replay_lsn()` stays at the promotion point. A standby that really follows has flushed no
 /// more than the primary. A logical walsender, which has a database, may start behind its subscriber.
-const TERMINATE_DIVERGED_WALSENDERS: &str = "SELECT count(pg_catalog.pg_terminate_backend(pid)) FROM pg_catalog.pg_stat_replication \
-     WHERE pid IN (SELECT pid FROM pg_catalog.pg_stat_activity WHERE datid IS NULL) \
+const TERMINATE_DIVERGED_WALSENDERS: &str = "SELECT count(pg_catalog.pg_terminate_backend(pid)) \
+     FROM pg_stat_get_wal_senders() WHERE pid IN (SELECT pid FROM pg_stat_get_activity(NULL) WHERE datid IS NULL) \
        AND flush_lsn > pg_catalog.pg_last_wal_replay_lsn() \
        AND (flush_lsn > sent_lsn OR flush_lsn > pg_catalog.pg_current_wal_flush_lsn())";
 

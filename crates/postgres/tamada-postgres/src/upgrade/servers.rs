@@ -57,7 +57,7 @@ impl PrivateServer<'_> {
             database: "template1".to_owned(),
             application_name: "Patroni upgrade".to_owned(),
             options: session_settings::options(self.major, 0) + no_login_triggers,
-            replication: false,
+            replication: tamada_pg_client::Replication::Off,
             timeout: Some(QUERY_TIMEOUT),
             ssl: ssl.map(|(name, value)| (name.to_owned(), value.to_owned())).into(),
             local: true,

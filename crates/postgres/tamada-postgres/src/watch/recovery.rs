@@ -28,13 +28,13 @@ const ARCHIVE_SUSPENSION: Duration = Duration::from_secs(60);
 /// A start or a replay from the archive may take hours, and each sample scans the process table.
 const SLOW_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Terminates the sessions that hold the lock which the startup process wants or, since PostgreSQL does not say which
+/// The sessions that hold the lock which the startup process wants or, since PostgreSQL does not say which
 /// snapshot or buffer pin is in the way, all that have a snapshot or have been in a transaction for a second.
 ///
 /// `pg_blocking_pids` finds nothing for the startup process, which is not a backend.
-const TERMINATE_CONFLICTS: &str = "\
-SELECT count(pg_catalog.pg_terminate_backend(session.pid))
-  FROM pg_catalog.pg_stat_activity AS session, pg_catalog.pg_stat_activity AS startup
+const CONFLICTS: &str = "\
+SELECT DISTINCT session.pid
+  FROM pg_stat_get_activity(NULL) AS session, pg_stat_get_activity(NULL) AS startup
  WHERE startup.backend_type = 'startup' AND session.backend_type = 'client backend'
    AND session.pid <> pg_catalog.pg_backend_pid()
    AND CASE WHEN startup.wait_event = 'relation' THEN session.pid IN (
@@ -43,6 +43,10 @@ SELECT count(pg_catalog.pg_terminate_backend(session.pid))
                   WHERE wanted.pid = startup.pid AND NOT wanted.granted AND held.granted)
             WHEN startup.wait_event ~ '^(RecoveryConflict|BufferPin|BufferCleanup)'
             THEN session.xact_start < pg_catalog.now() - interval '1 s' OR session.backend_xmin IS NOT NULL END";
+
+/// The logins that wait for a lock. Only PostgreSQL 18 and later list them, as `starting`.
+const WAITING_LOGINS: &str = "SELECT pid FROM pg_lock_status() WHERE NOT granted \
+    EXCEPT SELECT pid FROM pg_stat_get_activity(NULL) WHERE state IS DISTINCT FROM 'starting'";
 
 pub(super) struct RecoveryProgress {
     watch: ProgressWatch,
@@ -231,9 +235,20 @@ impl StartupWatch {
     }
 
     pub(crate) async fn terminate_conflicts(&self) {
-        match self.connector.heartbeat_row(TERMINATE_CONFLICTS).await {
-            Ok(row) if row.get(0) == Some("0") => {}
-            Ok(row) => tracing::info!("sessions terminated because they block replay: {}", row.text(0)),
+        self.terminate_blockers(CONFLICTS).await;
+    }
+
+    /// For a replay that waits for a session. A login that waits for a replayed lock keeps its snapshot, even after its
+    /// client has gone, and no timeout of the session applies yet. Replay would wait for it until
+    /// `max_standby_streaming_delay`, and only then release the lock.
+    pub(crate) async fn terminate_waiting_logins(&self) {
+        self.terminate_blockers(WAITING_LOGINS).await;
+    }
+
+    async fn terminate_blockers(&self, sql: &str) {
+        match self.connector.terminate(sql).await {
+            Ok(0) => {}
+            Ok(count) => tracing::info!("sessions terminated because they block replay: {count}"),
             Err(error) => tracing::warn!("cannot terminate the sessions that block replay: {}", error.with_causes()),
         }
     }

@@ -26,9 +26,9 @@ const VARIABLES: [(&str, &str); 8] = [
 const DUMP: &str = "(env; echo open files: $(ulimit -Sn))";
 
 /// A process with threads cannot safely change its environment, so the test runs again in a new one.
-fn run_again(test: &str, variables: &[(&str, &str)]) {
+pub fn run_again(test: &str, variables: &[(&str, &str)]) {
     let mut again = std::process::Command::new(crate::node::THIS_PROGRAM);
-    again.arg(format!("child_environment::{test}")).arg("--exact").envs(variables.iter().copied());
+    again.arg(test).arg("--exact").envs(variables.iter().copied());
     let output = again.output().unwrap();
     let report = String::from_utf8_lossy(&output.stdout);
     assert!(report.contains("1 passed"), "{report}");
@@ -37,7 +37,7 @@ fn run_again(test: &str, variables: &[(&str, &str)]) {
 #[tokio::test]
 async fn scripts_and_postgres_inherit_no_secret_and_no_raised_limit() {
     if std::env::var("BACKUP_PASSWORD").as_deref() != Ok("visible") {
-        return run_again("scripts_and_postgres_inherit_no_secret_and_no_raised_limit", &VARIABLES);
+        return run_again("child_environment::scripts_and_postgres_inherit_no_secret_and_no_raised_limit", &VARIABLES);
     }
     let limit_files = |soft| setrlimit(Resource::Nofile, Rlimit { current: Some(soft), ..getrlimit(Resource::Nofile) });
     limit_files(500).unwrap();
@@ -83,7 +83,10 @@ async fn settings_and_variables_for_applications_stop_neither_a_clone_nor_a_back
         ("PGBACKREST_SERVICE_PORT", "1"),
     ];
     if std::env::var_os("PGBACKREST_SERVICE_PORT").is_none() {
-        return run_again("settings_and_variables_for_applications_stop_neither_a_clone_nor_a_backup", &variables);
+        return run_again(
+            "child_environment::settings_and_variables_for_applications_stop_neither_a_clone_nor_a_backup",
+            &variables,
+        );
     }
     let a = Node::primary_with("a", |config, dir| use_repository(config, dir, &dir.join("repo"))).await;
     let _b = Node::standby_of(&a, "b").await;
@@ -107,7 +110,7 @@ async fn settings_and_variables_for_applications_stop_neither_a_clone_nor_a_back
 #[tokio::test]
 async fn a_lock_path_in_the_environment_does_not_open_a_withheld_stanza() {
     if std::env::var_os("PGBACKREST_LOCK_PATH").is_none() {
-        let test = "a_lock_path_in_the_environment_does_not_open_a_withheld_stanza";
+        let test = "child_environment::a_lock_path_in_the_environment_does_not_open_a_withheld_stanza";
         return run_again(test, &[("PGBACKREST_LOCK_PATH", "/proc/self/cwd/other-locks")]);
     }
     let a = Node::primary_with("a", |config, dir| {

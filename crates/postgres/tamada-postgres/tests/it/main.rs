@@ -17,6 +17,7 @@ mod deadlines;
 mod detach;
 mod divergence_errors;
 mod equivalence;
+mod exhaustion;
 mod failover_slots;
 mod frozen;
 mod libpq;

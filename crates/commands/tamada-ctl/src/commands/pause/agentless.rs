@@ -8,7 +8,7 @@ use tamada_api::routes;
 use tamada_config::secrets::{Name, role_login};
 use tamada_diagnose::secrets::in_dcs;
 use tamada_model::{Cluster, Credentials, Member, MemberName};
-use tamada_pg_client::{Client, ClientError, Host, Target};
+use tamada_pg_client::{Client, ClientError, Host, Replication, Target};
 
 use crate::context::Context;
 
@@ -103,7 +103,7 @@ async fn is_read_only((host, port): &Address, login: &Credentials, replication: 
         database: "postgres".to_owned(),
         application_name: "Patroni ctl".to_owned(),
         options: "-c default_transaction_read_only=off".to_owned(),
-        replication,
+        replication: if replication { Replication::Physical } else { Replication::Off },
         timeout: Some(TIMEOUT),
         ssl: login.options.clone(),
         local: false,
