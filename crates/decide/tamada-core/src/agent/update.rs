@@ -104,8 +104,10 @@ impl Agent {
         self.track_stall(postgres, now);
         self.track_blocked_wal(postgres.probe.live(), now.mono);
         self.state.postgres.previous_wal = self.state.postgres.wal;
+        let query_fails = matches!(postgres.probe, Probe::Failed { .. });
+        self.state.sync.query_fails_since = query_fails.then(|| self.state.sync.query_fails_since.unwrap_or(now.mono));
         // A server that does not answer may have flushed more WAL.
-        if matches!(postgres.probe, Probe::Failed { .. }) && self.state.demotion.is_none() {
+        if query_fails && self.state.demotion.is_none() {
             self.state.sync.complete = None;
         }
         if let Some(live) = postgres.probe.live() {

@@ -511,6 +511,8 @@ fn instants(tokens: &mut Tokens<'_>, state: &mut AgentState, now: Now) -> bool {
         state.slot_copies.names.insert("cdc".to_owned());
     } else if tokens.eat("sync names requested") {
         state.sync.names_requested = Some((SyncNames::parse(tokens.rest()), now.mono));
+    } else if tokens.eat("query failed first") {
+        state.sync.query_fails_since = ago(tokens);
     } else if tokens.eat("was at") {
         state.postgres.previous_wal = Some(tokens.lsn());
     } else {

@@ -132,7 +132,7 @@ fn files_with_which_a_server_would_not_start_or_connect_are_found() {
         hosts.succeeds(leader, "psql -Xc 'create user boss superuser'");
         let rules = "postgresql.pg_hba=[local all boss trust, 'hostssl all,replication all all scram-sha-256']";
         hosts.succeeds(WITNESS, &format!("tamadactl edit-config --force -s \"{rules}\" --accept unsafe-settings"));
-        finds(&["the agent cannot log in", "commits would then block"]);
+        finds(&["the agent cannot log in", "cannot choose another synchronous standby"]);
         let password = hosts.succeeds(leader, "tamadactl password show superuser");
         hosts.succeeds(
             leader,

@@ -8,8 +8,7 @@ use crate::doctor::finding::{Code, Findings, Severity};
 use crate::doctor::observe::MemberFacts;
 
 /// What an agent that is locked out cannot do. Its open connection lasts until PostgreSQL restarts.
-const ON_THE_LEADER: &str =
-    "Without a connection it cannot replace a lost synchronous standby, so commits would then block";
+const ON_THE_LEADER: &str = "Without a connection it cannot choose another synchronous standby if one is lost";
 const ON_A_REPLICA: &str = "Without a connection it cannot be promoted";
 
 /// Whether the server runs, and fails to answer its agent only because it does not let that in.

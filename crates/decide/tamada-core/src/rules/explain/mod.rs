@@ -23,6 +23,7 @@ use std::time::Duration;
 
 use tamada_model::{Action, Cluster, Code, Diagnosis, Lsn, MemberName, Probe, Severity};
 
+use crate::rules::synchronous::without_query;
 use crate::types::decision::Reason;
 use crate::types::view::View;
 
@@ -85,7 +86,10 @@ pub fn diagnose(reason: &Reason, view: &View<'_>) -> Option<Diagnosis> {
 fn add_query_failure(diagnosis: &mut Diagnosis, view: &View<'_>) {
     let Probe::Failed { error } = &view.postgres().probe else { return };
     let Text { cause, hint, .. } = postgres::query_failure(error);
-    diagnosis.cause = Some(diagnosis.cause.iter().chain([&cause]).cloned().collect::<Vec<_>>().join("; "));
+    let waits = view.cluster().is_some_and(|cluster| without_query::commits_wait(view, cluster));
+    let waits = waits.then(|| "commits wait, because too few synchronous standbys are running".to_owned());
+    diagnosis.cause =
+        Some(diagnosis.cause.take().into_iter().chain([cause]).chain(waits).collect::<Vec<_>>().join("; "));
     if diagnosis.code.severity() == Severity::Ok {
         (diagnosis.code, diagnosis.hint) = (Code::PostgresUnresponsive, hint);
     }

@@ -17,6 +17,7 @@ pub mod first_standby;
 mod priority;
 pub mod quorum;
 pub mod sites;
+pub mod without_query;
 
 use std::time::Duration;
 
@@ -114,7 +115,9 @@ fn should_bind(view: &View<'_>, cluster: &Cluster) -> bool {
 
 /// The next step for a running primary that holds the lock.
 pub fn next_step(view: &View<'_>, cluster: &Cluster) -> SyncStep {
-    let Some(live) = view.live().filter(|live| live.is_primary()) else { return SyncStep::default() };
+    let Some(live) = view.live().filter(|live| live.is_primary()) else {
+        return without_query::next_step(view, cluster).unwrap_or_default();
+    };
     fast_failover::leader::with_fields(view, cluster, live, next_change(view, cluster, live))
 }
 

@@ -310,6 +310,8 @@ pub struct SyncReplicationState {
     pub names_requested: Option<(SyncNames, Mono)>,
     /// Since when the configuration file may hold a value that the server has not loaded.
     pub names_not_reloaded_since: Option<Mono>,
+    /// Since when the monitoring query has failed.
+    pub query_fails_since: Option<Mono>,
     /// A write of `/sync` may still be in flight: one of this member's without a response, or a former leader's. It
     /// could list a standby that commits do not wait for. Cleared by the next write with a definite result.
     pub key_indeterminate: bool,

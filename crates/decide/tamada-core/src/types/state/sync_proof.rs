@@ -84,6 +84,11 @@ impl Proof {
         self.in_force
     }
 
+    /// The parameter at the last probe, if it was in force.
+    pub fn names(&self) -> Option<&SyncNames> {
+        self.in_force.then_some(&self.names)
+    }
+
     pub fn is_ready(&self, name: &MemberName) -> bool {
         self.ready.contains(name)
     }
