@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tamada_config::Layers;
-use tamada_model::Report;
+use tamada_model::{LoginObstacle, Report};
 use tamada_postgres::{ArchiveTrial, PgError, Postgres};
 use tamada_wire::diagnostics::{Login, Trial, Trials, Verdict};
 
@@ -20,8 +20,6 @@ const REUSE_FAILED: Duration = Duration::from_secs(2 * 60);
 
 const INVALID_AUTHORIZATION: &str = "28000";
 const INSUFFICIENT_PRIVILEGE: &str = "42501";
-/// "too_many_connections", which the other members' trials can cause, and "query_canceled".
-const BUSY: [&str; 2] = ["53300", "57014"];
 
 /// A member that is the leader or can become it.
 #[derive(Clone, PartialEq)]
@@ -156,12 +154,14 @@ async fn in_time<T>(trial: impl Future<Output = Result<T, PgError>>) -> Result<T
 
 fn failed_login(error: &PgError) -> Trial {
     if let PgError::Refused { sqlstate, message } = error {
+        let obstacle = LoginObstacle::of_error(sqlstate, message);
         let verdict = match sqlstate.as_str() {
-            state if tamada_model::LoginObstacle::of_error(state, message).is_none() => Verdict::ServerError,
+            _ if obstacle.is_none() => Verdict::ServerError,
             _ if error.is_wrong_password() => Verdict::WrongPassword,
             INVALID_AUTHORIZATION => Verdict::NotAdmitted,
             INSUFFICIENT_PRIVILEGE => Verdict::NotPrivileged,
-            state if BUSY.contains(&state) => Verdict::Unknown,
+            // Load, or a conflict with the replay of a lock, says nothing about the login.
+            _ if matches!(obstacle, Some(LoginObstacle::Connections | LoginObstacle::Slow)) => Verdict::Unknown,
             _ => Verdict::ServerError,
         };
         Trial::new(verdict, message)

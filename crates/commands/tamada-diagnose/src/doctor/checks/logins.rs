@@ -19,6 +19,8 @@ pub fn logins(input: &Input<'_>, findings: &mut Findings) -> String {
                 Verdict::NotAdmitted | Verdict::Failed if rules_will_change(input, &login.member) => {
                     Verdict::Unsupported
                 }
+                // `admission` reports why that server keeps all logins waiting.
+                Verdict::Unknown if has_login_problem(input, &login.member) => continue,
                 verdict => verdict,
             };
             by_verdict.entry(verdict).or_default().push((name, login));
@@ -29,7 +31,7 @@ pub fn logins(input: &Input<'_>, findings: &mut Findings) -> String {
         let purposes: BTreeSet<_> = logins.iter().map(|(_, login)| login.purpose.as_str()).collect();
         let mut names: Vec<_> = logins.iter().map(|(name, _)| *name).collect();
         names.dedup();
-        let described = describe(&logins);
+        let described = describe(&logins, if verdict == Verdict::Unknown { "does not complete" } else { "fails" });
         match verdict {
             Verdict::Passed => {
                 let users = Vec::from_iter(purposes).join(" and ");
@@ -67,20 +69,25 @@ pub fn logins(input: &Input<'_>, findings: &mut Findings) -> String {
     passed
 }
 
+fn has_login_problem(input: &Input<'_>, name: &str) -> bool {
+    let member = input.cluster.members.iter().find(|member| member.name.as_str() == name);
+    member.and_then(|member| member.facts()).is_some_and(|facts| facts.login.is_some())
+}
+
 fn rules_will_change(input: &Input<'_>, name: &str) -> bool {
     let mut replicas = input.cluster.members.iter().filter(|member| !input.is_leader(member.name.as_str()));
     let diagnosed = replicas.find(|member| member.name.as_str() == name).and_then(|one| one.diagnostics.as_ref().ok());
     diagnosed.is_some_and(|diagnosed| hba_source(diagnosed).is_ok_and(|source| source.depends_on_role))
 }
 
-fn describe(logins: &[(&str, &Login)]) -> String {
+fn describe(logins: &[(&str, &Login)], outcome: &str) -> String {
     let mut by_error: BTreeMap<(&str, &str), Vec<String>> = BTreeMap::new();
     for (name, Login { member, purpose, trial, .. }) in logins {
         by_error.entry((purpose, &trial.detail)).or_default().push(format!("{name} to {member}"));
     }
     let parts = by_error
         .iter()
-        .map(|((purpose, error), pairs)| format!("the {purpose} login fails from {} ({error})", pairs.join(", ")));
+        .map(|((purpose, error), pairs)| format!("the {purpose} login {outcome} from {} ({error})", pairs.join(", ")));
     parts.collect::<Vec<_>>().join("; ")
 }
 

@@ -822,6 +822,18 @@ fn a_replica_whose_rules_change_with_its_promotion_may_refuse_logins() {
 }
 
 #[test]
+fn a_login_that_waits_for_a_locked_catalog_is_only_that_servers_finding() {
+    let mut case = Case::healthy();
+    let trial = Trial::new(Verdict::Unknown, "timed out");
+    let login = Login { member: "b".into(), purpose: "rewind".into(), trial, grant: None };
+    case.restricted(0).trials.as_mut().unwrap().logins.push(login);
+    assert_eq!(case.findings(), ["unknown not-checked"]);
+    let (obstacle, detail) = (tamada_model::LoginObstacle::Lock, String::new());
+    case.diagnosed(1).facts.login = Some(tamada_wire::diagnostics::LoginProblem { obstacle, detail });
+    assert_eq!(case.findings(), ["warning logins-wait"]);
+}
+
+#[test]
 fn a_replica_without_any_backup_setup_is_one_finding() {
     for (verdict, repository, expected) in [
         (Verdict::Failed, Ok(Repository::NotConfigured), "warning archiving-would-fail"),
