@@ -135,6 +135,7 @@ impl Driver {
             | Event::Gathered(_)
             | Event::Answered(..)
             | Event::WriteDone(_)
+            | Event::LeaseExtended(_)
             | Event::CommandDone
             | Event::MemberPublished
             | Event::JobProgress { .. }

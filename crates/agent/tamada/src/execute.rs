@@ -118,6 +118,16 @@ impl Executor {
                     Event::WriteDone(outcome)
                 });
             }
+            Effect::ExtendLease(lease) => {
+                let (dcs, events) = (self.dcs.clone(), self.events.clone());
+                // Ends with the lease at the latest.
+                tokio::spawn(async move {
+                    if dcs.extend_leader(lease.ttl).await {
+                        // The receiver is gone only when the process is about to end.
+                        let _ = events.send(Event::LeaseExtended(lease)).await;
+                    }
+                });
+            }
             Effect::Watch(hosts) => self.watched.set(hosts, &self.dcs),
             Effect::DismissLostLock(lost) => self.dcs.dismiss_lost_lock(&lost),
             Effect::GiveUpLease => self.dcs.give_up_lease(),

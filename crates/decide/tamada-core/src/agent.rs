@@ -14,6 +14,7 @@
 mod arm;
 mod departure;
 mod event;
+mod extension;
 mod failsafe;
 mod fast_failover;
 mod fence;
@@ -149,6 +150,7 @@ struct Cycle {
 struct DcsReads {
     last_read: Option<LastRead>,
     unreachable_since: Option<Mono>,
+    extension_asked_at: Option<Mono>,
 }
 
 /// Consecutive failures, and the delay that they impose.
@@ -262,6 +264,7 @@ impl Agent {
             Event::Answered(name, response) => self.on_answer(&name, &response, now),
             Event::TtlGranted(ttl) => self.on_ttl_granted(ttl, now, &mut effects),
             Event::WriteDone(outcome) => self.on_write_done(outcome, now, &mut effects),
+            Event::LeaseExtended(lease) => self.on_lease_extended(lease, now, &mut effects),
             Event::CommandDone => self.on_command_done(now, &mut effects),
             Event::MemberPublished => self.on_member_published(),
             Event::JobProgress { id, state, shut_down } => self.job_progress(id, state, shut_down),
@@ -295,6 +298,7 @@ impl Agent {
         self.allow_for_watchdog();
         self.limit_isolated_lease();
         self.give_up_ending_lease(now, &mut effects);
+        self.extend_lease(now, &mut effects);
         self.advance(now, &mut effects);
         self.keep_member_key_alive(now, &mut effects);
         self.publish_shortened_lease(now, &mut effects);

@@ -8,6 +8,10 @@
 //! from the moment at which this client first saw its record, because the holder counts from when it sent it. After an
 //! ordinary expiry that time has passed, so there is no wait.
 //!
+//! The embedded store can also *extend* a running lease, which writes no record. No extension succeeds once the lock is
+//! gone, so that lease ends at most its ttl after this client first saw the lock free. The wait ends sooner if the voters
+//! rule an extension out, as they do after an ordinary expiry.
+//!
 //! If the DCS has lost data, the newest record may be lost too. Any member may then hold a lease for one more `ttl`,
 //! unless the leader that this client knew writes again.
 //!
@@ -75,6 +79,8 @@ pub struct KnownLock {
     sequence: u64,
     /// The holder of the last record if that is another agent, and when its lease has certainly ended.
     lease: Option<(MemberName, Mono)>,
+    is_extensible: bool,
+    extension: Option<PossibleExtension>,
     /// See [`Self::last_renewal`].
     renewed: Option<(MemberName, Mono)>,
     /// The end of this member's own lease.
@@ -92,6 +98,14 @@ pub struct KnownLock {
     epoch: u64,
     /// No read has been trusted since that reset.
     is_recovering: bool,
+}
+
+/// The last holder of a free lock may have extended its lease.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct PossibleExtension {
+    holder: MemberName,
+    until: Mono,
+    pub ttl: Duration,
 }
 
 /// The DCS has lost data, and with it perhaps the record of a running lease.
@@ -126,6 +140,8 @@ impl KnownLock {
             watched: None,
             sequence: 0,
             lease: None,
+            is_extensible: false,
+            extension: None,
             renewed: None,
             held_until: None,
             electors: Vec::new(),
@@ -136,6 +152,12 @@ impl KnownLock {
             epoch: 0,
             is_recovering: false,
         }
+    }
+
+    /// Declares whether holders on this DCS can extend their leases.
+    #[must_use]
+    pub fn with_extensions(self, is_extensible: bool) -> Self {
+        Self { is_extensible, ..self }
     }
 
     /// The watch has delivered this value of the `renewal` key. Without the watch, a lease would count from the next
@@ -164,6 +186,9 @@ impl KnownLock {
             self.lock.is_some() && self.is_initialized && lock.is_none() && reading.cluster.initialize.is_none();
         let sequence = self.sequence_seen();
         let lost_until = self.note_renewal(reading, now).or(is_wiped.then_some(now + reading.ttl));
+        if lock.is_some() || self.lock.is_some() || self.sequence_seen() != sequence {
+            self.extension = self.possible_extension(leader.as_ref(), reading, now);
+        }
         let lost_until = if is_reset { Some(reading.reset.old_leases_end) } else { lost_until };
         // A delayed write can set the record back too, but leaves `/sync` as it is.
         let is_set_back = self.sequence_seen() < sequence && self.sync != Some(reading.cluster.sync_version());
@@ -230,6 +255,21 @@ impl KnownLock {
         None
     }
 
+    /// `last` is the holder before this read. It counts if its record was deleted before its lock.
+    fn possible_extension(
+        &self,
+        last: Option<&MemberName>,
+        reading: Reading<'_>,
+        now: Mono,
+    ) -> Option<PossibleExtension> {
+        let (holder, ttl) = match &self.renewal {
+            _ if !self.is_extensible || reading.cluster.leader.is_some() => return None,
+            Some((_, record)) => (&self.lease.as_ref()?.0, record.ttl?),
+            None => (last.filter(|last| **last != self.me)?, reading.ttl),
+        };
+        Some(PossibleExtension { holder: holder.clone(), until: now + ttl, ttl })
+    }
+
     /// A Tamada leader writes an outdated `/sync` again. Patroni does so only if the key is wrong, which it has checked
     /// once its lock has outlasted any lock from a backup.
     fn note_sync(&mut self, reading: Reading<'_>, has_lost_data: bool, now: Mono) {
@@ -279,7 +319,7 @@ impl KnownLock {
         before_loss.or(self.lock.as_ref().map(|lock| &lock.value)).or(of_record).cloned()
     }
 
-    fn own_lease(&self, now: Mono) -> Option<Mono> {
+    pub fn own_lease(&self, now: Mono) -> Option<Mono> {
         self.held_until.filter(|until| now < *until)
     }
 }
@@ -288,13 +328,26 @@ impl KnownLock {
 impl KnownLock {
     /// The lease of another agent that may still run although the lock is free.
     pub fn lost(&self, now: Mono) -> Option<LostLock> {
-        let lease = self.lease.as_ref().filter(|(_, until)| now < *until);
+        let extension = self.extension.as_ref().map(|it| (&it.holder, &it.until));
+        let mut leases = self.lease.as_ref().map(|(holder, until)| (holder, until)).into_iter().chain(extension);
+        let lease = leases.find(|(_, until)| now < **until);
         match self.loss.as_ref().filter(|loss| now < loss.until) {
             Some(loss) => {
                 Some(LostLock { holder: None, until: lease.map_or(loss.until, |(_, until)| loss.until.max(*until)) })
             }
             None => lease.map(|(holder, until)| LostLock { holder: Some(holder.clone()), until: *until }),
         }
+    }
+
+    /// What to ask the voters now. While the recorded lease runs, their answer would prove nothing: an extension that
+    /// is under way could still succeed.
+    pub fn extension_in_doubt(&self, now: Mono) -> Option<PossibleExtension> {
+        let has_ended = self.lease.as_ref().is_none_or(|(_, until)| now >= *until);
+        self.extension.clone().filter(|extension| has_ended && now < extension.until)
+    }
+
+    pub fn on_extension_ruled_out(&mut self, asked: &PossibleExtension) {
+        self.extension.take_if(|extension| extension == asked);
     }
 
     /// The holder of the last record, and when this client saw it arrive. The age of the first record is unknown.
@@ -337,7 +390,7 @@ impl KnownLock {
     /// Ends this wait, and no later one. The caller knows that taking the lock makes no second primary.
     pub fn dismiss(&mut self, lost: &LostLock, now: Mono) {
         if self.lost(now).as_ref() == Some(lost) {
-            (self.lease, self.loss) = (None, None);
+            (self.lease, self.extension, self.loss) = (None, None, None);
         }
     }
 }
@@ -357,7 +410,14 @@ impl KnownLock {
     pub fn on_granted(&mut self, version: KeyVersion, until: Mono, reset: Reset, now: Mono) {
         self.lock = Some(Versioned { version, value: self.me.clone() });
         (self.known_at, self.held_until, self.lease, self.loss) = (now, Some(until), None, None);
-        (self.epoch, self.is_recovering) = (self.epoch.max(reset.epoch), false);
+        (self.epoch, self.is_recovering, self.extension) = (self.epoch.max(reset.epoch), false, None);
+    }
+
+    /// A majority has confirmed an extension. Returns whether it counts: a lease that has ended may be expiring, and a
+    /// candidate may know that it has ended.
+    pub fn on_extended(&mut self, until: Mono, now: Mono) -> bool {
+        self.held_until = self.own_lease(now).map(|before| before.max(until));
+        self.held_until.is_some()
     }
 
     /// This member is about to release the lock, or another member holds it or may have taken it over.
@@ -367,7 +427,8 @@ impl KnownLock {
 
     /// The keys that this client has deleted itself are no loss of data.
     pub fn on_cluster_deleted(&mut self, reset: Reset, now: Mono) {
-        *self = Self { epoch: reset.epoch, known_at: now, sequence: self.sequence, ..Self::new(self.me.clone()) };
+        let new = Self::new(self.me.clone()).with_extensions(self.is_extensible);
+        *self = Self { epoch: reset.epoch, known_at: now, sequence: self.sequence, ..new };
     }
 }
 

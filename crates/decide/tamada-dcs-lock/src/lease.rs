@@ -41,6 +41,11 @@ impl MemberLease {
         self.0.is_some_and(|held| held.id == id && now.since(held.confirmed) <= age)
     }
 
+    /// Whether the lease has certainly not ended.
+    pub fn runs(&self, id: LeaseId, now: Mono) -> bool {
+        self.0.is_some_and(|held| held.id == id && now < held.confirmed + held.requested_ttl)
+    }
+
     pub fn granted(&mut self, id: LeaseId, requested_ttl: Duration, sent_at: Mono) {
         self.0 = Some(Held { id, requested_ttl, confirmed: sent_at, has_pending_lock_write: false });
     }

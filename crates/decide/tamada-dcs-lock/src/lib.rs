@@ -21,6 +21,8 @@
 //! | renew | It extends a live lease. It writes `/status` only while this member holds the lock under that lease, and may restore an older value until the next renewal. |
 //! | release | It deletes only the revision of the key that was read. A member never relies on that revision again. |
 
+#[cfg(test)]
+mod every_order;
 mod key;
 pub mod known;
 pub mod lease;

@@ -71,6 +71,8 @@ pub struct Member {
     pub supports_upgrade: bool,
     /// The member runs with `fast_failover`, on a DCS that supports it.
     pub supports_fast_failover: bool,
+    /// The member runs a node of the embedded store, and asks the voters for an extension before it takes a free lock.
+    pub waits_for_extensions: bool,
     /// The member runs with `switchback_after`, and keeps [`crate::Status::switchback`] when it is the leader.
     pub supports_switchback: bool,
     /// The member runs with `manage_synchronized_standby_slots`, and copies a permanent slot that has `failover`.

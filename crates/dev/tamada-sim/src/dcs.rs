@@ -23,9 +23,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_dcs_lock::txn::{self, Found, Key, LeaseId, Op, Txn};
+use tamada_dcs_lock::txn::{self, Compare, Found, Key, LeaseId, Op, Txn};
 use tamada_model::{Cluster, KeyVersion, MemberName};
-use tamada_wire::keys::{FAILSAFE, RENEWAL, STATUS};
+use tamada_wire::keys::{FAILSAFE, LEADER, RENEWAL, STATUS};
 
 pub use changes::{Changed, Changes};
 pub use client::{Client, NextStep};
@@ -48,6 +48,8 @@ pub struct DcsModel {
     revision: Revision,
     /// The member named in `leader`, and the key's lease.
     holder: Option<(MemberName, LeaseId)>,
+    /// The end of the latest extension of the lock.
+    extended_until: Moment,
     view: View,
     changes: Changes,
     mutation: Mutation,
@@ -78,6 +80,8 @@ pub enum Response {
         cluster: Arc<Cluster>,
         revision: Revision,
         renewal: Option<Arc<str>>,
+        /// An extension of the lock is running.
+        is_extended: bool,
         /// The revisions of the keys that the reader writes.
         ours: WrittenAt,
     },
@@ -99,8 +103,17 @@ impl DcsModel {
 
     pub fn handle(&mut self, request: &Request, now: Moment) -> Response {
         match &request.message().payload {
-            Payload::Read { member, .. } => self.read(member),
+            Payload::Read { member, .. } => self.read(member, now),
             Payload::Write(txn) => Response::Written(self.execute(txn, now)),
+            Payload::Extend(lease) => {
+                let when = vec![Compare::HasLease(Key::Known(LEADER), *lease)];
+                let outcome =
+                    self.execute(&Txn { when, then: vec![Op::KeepAlive(*lease)], otherwise: Vec::new() }, now);
+                if let Some(ttl) = outcome.result.as_ref().ok().and_then(|reply| reply.renewed_for) {
+                    self.extended_until = self.extended_until.max(now + ttl);
+                }
+                Response::Written(outcome)
+            }
         }
     }
 
@@ -151,10 +164,11 @@ impl DcsModel {
         self.holder.as_ref().map(|(_, lease)| lease >> client::LEASE_BITS).filter(|id| *id != 0)
     }
 
-    fn read(&mut self, member: &Key) -> Response {
+    fn read(&mut self, member: &Key, now: Moment) -> Response {
         let at = |key: &str| self.entries.get(key).map_or(0, |entry| entry.modified);
         let ours = WrittenAt { member: at(member), status: at(STATUS), failsafe: at(FAILSAFE) };
-        Response::Cluster { cluster: self.cluster(), revision: self.revision, renewal: self.renewal(), ours }
+        let (renewal, is_extended) = (self.renewal(), now < self.extended_until);
+        Response::Cluster { cluster: self.cluster(), revision: self.revision, renewal, is_extended, ours }
     }
 
     pub fn renewal(&self) -> Option<Arc<str>> {

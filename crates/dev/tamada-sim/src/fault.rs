@@ -108,6 +108,8 @@ pub enum Fault {
     OnLeader(LeaderFault),
     // The DCS
     DcsDown,
+    /// The DCS answers nothing but extensions.
+    DcsDisksStall,
     DcsSlow(Duration),
     /// The DCS applies requests, but its replies are lost.
     DcsDropsReplies,
@@ -243,6 +245,7 @@ impl Fault {
             }
             Fault::Blackout
             | Fault::DcsDown
+            | Fault::DcsDisksStall
             | Fault::DcsSlow(_)
             | Fault::DcsDropsReplies
             | Fault::DeleteKey(_)
@@ -307,6 +310,7 @@ impl Fault {
             | Fault::FalseAlarm(_)
             | Fault::OnLeader(_)
             | Fault::DcsDown
+            | Fault::DcsDisksStall
             | Fault::DcsSlow(_)
             | Fault::DcsDropsReplies
             | Fault::DcsElection

@@ -29,6 +29,7 @@ impl Fingerprint {
             | Effect::GuardAtMost(_)
             | Effect::DismissLostLock(_)
             | Effect::GiveUpLease
+            | Effect::ExtendLease(_)
             | Effect::StartTask(..) => {}
             Effect::Reply(_, reply) => reply.status.hash(hasher),
             Effect::Exit(leave) => discriminant(leave).hash(hasher),

@@ -93,6 +93,7 @@ pub enum RequestKind {
         /// It asks for a lock that this agent does not hold.
         acquires: bool,
     },
+    Extend(tamada_core::HeldLease),
     /// The client reads the cluster before it sends this write of the lock.
     ReadBefore(Box<DcsWrite>),
     /// The write of the member key by an agent without an ID.

@@ -39,6 +39,8 @@ pub struct Script {
     /// Agents claim their names, as the real ones do. Without IDs each simply has its name, which is enough unless a
     /// host is cloned.
     pub has_agent_ids: bool,
+    /// The DCS is the embedded store, whose voters extend the leader's lease from memory.
+    pub has_extensions: bool,
     /// The average interval between a client's writes.
     pub writes_every: Duration,
     /// The maximum clock drift, in parts per million.
@@ -198,6 +200,7 @@ impl Script {
             has_remote_site: false,
             has_watchdog: false,
             has_agent_ids: false,
+            has_extensions: false,
             writes_every: Duration::from_millis(500),
             drift: 200,
             faults_end: Duration::from_secs(60),

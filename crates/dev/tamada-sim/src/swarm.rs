@@ -3,6 +3,7 @@
 //! A run in which everything fails all the time finds little, because the cluster never reaches a state with something
 //! to lose. So each seed picks a few kinds of faults and their rate, and leaves the other kinds out.
 
+mod extensions;
 mod fast_failover;
 mod lost_locks;
 mod membership;
@@ -30,6 +31,8 @@ pub const MEMBERSHIP: u64 = 1 << 50;
 pub const REVERTS: u64 = 1 << 51;
 /// The bit that gives the cluster unlogged tables.
 pub const UNLOGGED: u64 = 1 << 52;
+/// The bit that makes the DCS the embedded store, and lets its disks stall.
+pub const EXTENSIONS: u64 = 1 << 53;
 /// The tests use run numbers below this one. New kinds of cluster start here, so that those runs stay the same.
 const FIRST_FRESH: u64 = 1 << 16;
 
@@ -151,6 +154,9 @@ pub fn script(seed: u64) -> Script {
     if seed & REVERTS != 0 {
         reverts::add(seed, &mut script);
     }
+    if seed & EXTENSIONS != 0 {
+        extensions::add(seed, &mut script);
+    }
     script.faults.retain(|planned| planned.at < faults_end);
     // No agent warns the consumer about a manual promotion.
     let manual = |planned: &PlannedFault| matches!(planned.fault, Fault::Operator(Operation::PgCtlPromote(_)));
@@ -163,7 +169,7 @@ pub fn script(seed: u64) -> Script {
 
 /// Maps a run number to a seed whose high bits select the kind of cluster. The kinds alternate, and about half use
 /// synchronous replication. In every second block of 2,048 numbers, those also use `fast_failover`. A fifth of the
-/// fresh numbers has two sites, another has changes of membership, and a third has reverts. A number that already has high bits is its own
+/// fresh numbers has two sites, another has changes of membership, and a third has reverts. Three in seven use the embedded store. A number that already has high bits is its own
 /// seed.
 pub fn seed_for(number: u64) -> u64 {
     if number >> 40 != 0 {
@@ -171,6 +177,7 @@ pub fn seed_for(number: u64) -> u64 {
     }
     let fresh = if number >= FIRST_FRESH { [TWO_SITES, MEMBERSHIP, REVERTS, 0, 0][(number % 5) as usize] } else { 0 };
     let fresh = if number >= FIRST_FRESH && number.is_multiple_of(3) { fresh | UNLOGGED } else { fresh };
+    let fresh = if number >= FIRST_FRESH && number % 7 < 3 { fresh | EXTENSIONS } else { fresh };
     let number = number | fresh | (number >> 4 & 1) << 45;
     let seed = match number % 8 {
         0 => number | 1 << 40,

@@ -163,6 +163,7 @@ pub enum Resume {
 #[derive(Clone, Debug, Default)]
 pub struct DcsFaults {
     pub down: u32,
+    pub stalled: u32,
     pub drops_replies: u32,
     pub slow: Duration,
     /// The backups that will be restored, each with the number of its fault.

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use tamada_model::{DcsConfig, KeyVersion, Member, ShutdownPosition, Takeover};
+use tamada_model::{DcsConfig, KeyVersion, Member, Mono, ShutdownPosition, Takeover};
 use tamada_os::clock::Deadline;
 use tamada_wire::keys::Entry;
 
@@ -121,6 +121,20 @@ pub trait LockOps {
         renewal: &str,
         deadline: Deadline,
     ) -> impl Future<Output = WriteResult> + Send;
+    /// Whether the next three methods are implemented.
+    const EXTENDS: bool = false;
+    /// Renews the lock's lease if it has this ttl, and writes nothing. It fails once the lock is gone.
+    fn extend(&self, _ttl: Duration, _deadline: Deadline) -> impl Future<Output = bool> + Send {
+        std::future::ready(false)
+    }
+    /// Whether every extension of the lock had ended when the call began.
+    fn rules_out_extension(&self, _ttl: Duration, _deadline: Deadline) -> impl Future<Output = bool> + Send {
+        std::future::ready(false)
+    }
+    /// When this process last saw any member extend the lock.
+    fn extended_at(&self) -> Option<Mono> {
+        None
+    }
     /// When the backend last noticed that the DCS was restored from a backup, wiped or replaced.
     fn last_reset(&self) -> Reset;
 }

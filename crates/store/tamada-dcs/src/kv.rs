@@ -45,7 +45,7 @@ pub struct KvDcs<T: KvBackend> {
 impl<T: KvBackend> KvDcs<T> {
     pub fn new(backend: T) -> Self {
         Self {
-            lock: SharedLock::new(backend.local().me().clone()),
+            lock: SharedLock::new(backend.local().me().clone(), T::EXTENDS),
             backend: Arc::new(backend),
             notifier: OnceLock::new(),
             was_read: AtomicBool::new(false),
@@ -166,7 +166,12 @@ impl<T: KvBackend> Dcs for KvDcs<T> {
     }
 
     fn last_renewal(&self) -> Option<(MemberName, Mono)> {
-        self.lock.known().last_renewal()
+        let (holder, written_at) = self.lock.known().last_renewal()?;
+        Some((holder, self.backend.extended_at().map_or(written_at, |at| at.max(written_at))))
+    }
+
+    fn extend_leader(&self, ttl: Duration) -> BoxFuture<'_, bool> {
+        Box::pin(self.lock.extend(&*self.backend, ttl))
     }
 
     fn dismiss_lost_lock(&self, lost: &LostLock) {

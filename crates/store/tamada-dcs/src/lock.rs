@@ -46,8 +46,8 @@ impl ReadError {
 }
 
 impl SharedLock {
-    pub fn new(me: MemberName) -> Self {
-        Self(Arc::new(Mutex::new(KnownLock::new(me))))
+    pub fn new(me: MemberName, is_extensible: bool) -> Self {
+        Self(Arc::new(Mutex::new(KnownLock::new(me).with_extensions(is_extensible))))
     }
 
     pub fn known(&self) -> MutexGuard<'_, KnownLock> {
@@ -72,6 +72,7 @@ impl SharedLock {
             let recovery = self.known().on_read(reading, mono());
             let written = match recovery {
                 Recovery::Trust => {
+                    self.rule_out_extension(backend, deadline).await;
                     let lost_lock = self.known().lost(mono()).filter(|_| cluster.is_unlocked());
                     if !knew_of_loss && lost_lock.as_ref().is_some_and(|lost| lost.holder.is_none()) {
                         warn!("{} has lost the keys of the leader (restored from a backup, or wiped?)", T::NAME);
@@ -88,6 +89,23 @@ impl SharedLock {
                 WriteResult::Failed(error) => return Err(ReadError::Failed(error)),
             }
         }
+    }
+
+    /// Without an answer the wait goes on, and the read still counts.
+    async fn rule_out_extension<T: KvBackend>(&self, backend: &T, deadline: Deadline) {
+        let Some(extension) = self.known().extension_in_doubt(mono()) else { return };
+        if backend.rules_out_extension(extension.ttl, Deadline::after(deadline.left() / 2)).await {
+            self.known().on_extension_ruled_out(&extension);
+        }
+    }
+
+    pub async fn extend<T: KvBackend>(&self, backend: &T, ttl: Duration) -> bool {
+        let started = mono();
+        let Some(end) = self.known().own_lease(started) else { return false };
+        let must_read = self.known().must_read(backend.last_reset(), started);
+        !must_read
+            && backend.extend(ttl, Deadline::after(started.until(end))).await
+            && self.known().on_extended(started + ttl, mono())
     }
 
     /// Once the lease has ended, the key may be a successor's lock.

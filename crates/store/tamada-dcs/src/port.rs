@@ -179,6 +179,12 @@ pub trait Dcs: Send + Sync {
     /// overwrites another member's. Also writes `/status` and `/failsafe` if they have changed; a failure of those
     /// writes does not change the result.
     fn renew_leader(&self, renewal: Renewal, timeout: Duration) -> BoxFuture<'_, LockResult>;
+    /// Renews this member's running lease for `ttl` from the start of the call, and writes nothing. `ttl` must be that
+    /// of the last [`Grant`]. The call ends with the lease at the latest. Only the embedded store can do this, and only
+    /// members that use it directly wait for such a lease.
+    fn extend_leader(&self, _ttl: Duration) -> BoxFuture<'_, bool> {
+        Box::pin(std::future::ready(false))
+    }
     /// Writes `/leader` whatever name it has, at the end of a bootstrap.
     fn take_leader(&self, timeout: Duration) -> BoxFuture<'_, LockResult>;
     /// Writes `/leader` and `/sync` in one transaction, although the holder's lease runs. Also `Done` if an earlier call

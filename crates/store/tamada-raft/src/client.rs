@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use tamada_net::tls::Fingerprint;
 use tokio::sync::{mpsc, watch};
 
@@ -240,10 +241,27 @@ impl Client {
         self.write(Command::Txn(txn), timeout).await
     }
 
-    /// Asks for a renewal that shares the next log entry and may be lost. Returns false, and sends nothing, unless this
-    /// process has a node that follows a leader, and on which the lease has `if_left`.
-    pub fn defer_renewal(&self, lease: LeaseId, if_left: Duration) -> bool {
-        self.running_node().is_some_and(|node| node.defer_renewal(lease, if_left))
+    /// Renews the lease without a flush, if the key is attached to it. **The result counts only if the caller's lease is
+    /// still running when it arrives:** an ended lease may be expiring already.
+    pub async fn extend(&self, key: Bytes, lease: LeaseId, timeout: Duration) -> Result<(), StoreError> {
+        self.age(Request::Extend { key, lease }, timeout).await.map(drop)
+    }
+
+    /// Whether no extension of this key, for this TTL, was still running when the call began.
+    pub async fn rules_out_extension(&self, key: Bytes, ttl: Duration, timeout: Duration) -> bool {
+        self.age(Request::ExtensionAge { keys: vec![key], enough: ttl }, timeout).await.is_ok_and(|age| age >= ttl)
+    }
+
+    /// When the voter in this process last confirmed an extension of the key. Sends no request.
+    pub fn extended_at(&self, key: &[u8]) -> Option<Duration> {
+        self.running_node()?.extended_at(key)
+    }
+
+    async fn age(&self, request: Request, timeout: Duration) -> Result<Duration, StoreError> {
+        match self.request(request, timeout).await {
+            Ok(Reply::Age(age)) => Ok(age),
+            other => Err(StoreError::from_response(other)),
+        }
     }
 
     /// Discards the history before this revision.

@@ -19,6 +19,7 @@
 
 mod config;
 pub mod entry;
+mod extensions;
 mod force_new_cluster;
 mod heartbeat;
 mod idle;
@@ -43,6 +44,7 @@ use crate::disk::{Disk, Stored};
 use crate::{Command, Outcome};
 
 pub(crate) use config::{ELECTION_TIME, raft as raft_config};
+pub(crate) use extensions::may_detach;
 pub(crate) use force_new_cluster::{NewCluster, force_new_cluster};
 pub(crate) use heartbeat::{DISK_TIMEOUT, LEADER_OVERDUE, LeaderQuorum, Ticker, TickerNetwork, is_majority};
 pub use heartbeat::{Heartbeat, PreVote, Quorum};

@@ -3,9 +3,9 @@
 //! A client need not know the leader: `routing` takes the request there. A write is never sent twice. If its response
 //! is lost, the result is `Failure::Indeterminate`.
 
-mod deferred_renewal;
 mod divergence;
 mod event_log;
+mod extension;
 mod forwarded_read;
 mod join;
 mod lease_expiry;
@@ -199,6 +199,12 @@ impl Node {
     async fn serve(&self, envelope: &RequestEnvelope, deadline: Duration, sent: &Sent) -> Result<Reply, Failure> {
         match (&envelope.request, envelope.hop) {
             (Request::Status, Hop::First | Hop::Relayed) => Ok(Reply::Status(self.status().await)),
+            (Request::Extend { key, lease }, Hop::First) => self.extend(key, *lease, deadline).await,
+            (Request::Extend { key, lease }, _) => self.confirm_extension(key, *lease),
+            (Request::ExtensionAge { keys, enough }, Hop::First) => {
+                self.extension_age(keys, *enough, deadline).await.map(Reply::Age)
+            }
+            (Request::ExtensionAge { keys, .. }, _) => self.report_extension(keys),
             (request, Hop::First) => self.via_any(request, deadline, sent).await,
             (request, Hop::Relayed) => self.via_leader(request, deadline, sent).await,
             (Request::Read { ranges, consistency: Consistency::Linearizable }, Hop::Last(Some(follower)))
@@ -207,7 +213,7 @@ impl Node {
                 Ok(self.read(ranges))
             }
             (request, Hop::Last(_)) => match self.leader() {
-                Leader::Me => self.while_leader(request, deadline, sent).await,
+                Leader::Me => self.while_leader(request, sent).await,
                 Leader::Other { .. } | Leader::Unknown => Err(Failure::NotLeader),
             },
         }
@@ -255,10 +261,10 @@ impl Node {
         }
     }
 
-    async fn as_leader(&self, request: &Request, deadline: Duration, sent: &Sent) -> Result<Reply, Failure> {
+    async fn as_leader(&self, request: &Request, sent: &Sent) -> Result<Reply, Failure> {
         match request {
-            Request::Submit(command) => self.propose(Duration::ZERO, command.clone(), sent).await,
-            Request::Defer(command) => self.propose(deferred_renewal::wait(deadline), command.clone(), sent).await,
+            Request::Submit(command) => self.propose(command.clone(), sent).await,
+            Request::Extend { .. } | Request::ExtensionAge { .. } => unreachable!("`serve` routes these to no leader"),
             Request::Read { ranges, consistency: Consistency::Linearizable } => self.read_linearizable(ranges).await,
             Request::Read { ranges, consistency: Consistency::AtLeast(revision) } => {
                 self.read_local(ranges, *revision).await
@@ -279,7 +285,7 @@ impl Node {
         }
     }
 
-    async fn propose(&self, wait: Duration, command: Command, sent: &Sent) -> Result<Reply, Failure> {
+    async fn propose(&self, command: Command, sent: &Sent) -> Result<Reply, Failure> {
         if let Command::Txn(txn) = &command
             && let Err(refusal) = validate_txn(txn)
         {
@@ -290,7 +296,7 @@ impl Node {
             return Err(Failure::NotLeader);
         }
         sent.set(true);
-        match self.proposer.propose_within(wait, command).await {
+        match self.proposer.propose(command).await {
             Ok(outcome) => Ok(Reply::Outcome(outcome)),
             // The outcome is indeterminate, because openraft returns this error both for an entry that was never
             // appended and for one that was truncated later. A truncated entry can still be committed:

@@ -6,6 +6,7 @@ mod message;
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use openraft::Vote;
 use prost::Message;
 
@@ -16,8 +17,16 @@ use crate::{Command, LeaseId, LeaseView, Outcome, Range, Revision};
 #[derive(Clone, PartialEq, Debug)]
 pub enum Request {
     Submit(Command),
-    /// Like `Submit`, but it waits a moment for another command, to share its log entry.
-    Defer(Command),
+    /// Renews the lease from the voters' memory, if the key is attached to it.
+    Extend {
+        key: Bytes,
+        lease: LeaseId,
+    },
+    /// How long ago any of the keys was extended. The sender has no use for an age above `enough`.
+    ExtensionAge {
+        keys: Vec<Bytes>,
+        enough: Duration,
+    },
     Read {
         ranges: Vec<Range>,
         consistency: Consistency,
@@ -42,6 +51,31 @@ pub enum Reply {
     Status(StoreStatus),
     /// A description of what was done, for the operator.
     Message(String),
+    /// The age of an extension, by a majority.
+    Age(Duration),
+    Voter(VoterAnswer),
+}
+
+/// One voter's reply to `Extend` or `ExtensionAge`.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct VoterAnswer {
+    #[prost(fixed64, tag = "1")]
+    pub node: u64,
+    /// The index after the entry of its applied membership.
+    #[prost(uint64, tag = "2")]
+    pub membership: u64,
+    #[prost(uint64, tag = "3")]
+    age_ms: u64,
+}
+
+impl VoterAnswer {
+    pub fn new(node: u64, membership: u64, age: Duration) -> Self {
+        Self { node, membership, age_ms: message::millis(age) }
+    }
+
+    pub fn age(self) -> Duration {
+        Duration::from_millis(self.age_ms)
+    }
 }
 
 #[derive(Clone, PartialEq, Debug)]
@@ -81,7 +115,9 @@ impl Request {
     /// Whether the request changes state, and so may still take effect after the caller has timed out.
     pub fn is_write(&self) -> bool {
         match self {
-            Self::Submit(_) | Self::Defer(_) | Self::Change(_) | Self::Join { .. } => true,
+            Self::Submit(_) | Self::Change(_) | Self::Join { .. } => true,
+            // A repeated or late extension only delays an expiry.
+            Self::Extend { .. } | Self::ExtensionAge { .. } => false,
             Self::Read { .. } | Self::Lease(_) | Self::Leases | Self::Status => false,
         }
     }

@@ -51,6 +51,8 @@ pub enum Event {
     TtlGranted(Duration),
     /// The DCS write in flight has ended.
     WriteDone(WriteOutcome),
+    /// The DCS has granted what an [`Effect::ExtendLease`] requested.
+    LeaseExtended(HeldLease),
     /// The command in flight has ended.
     CommandDone,
     /// The write of the member key has ended, successfully or not.
@@ -135,4 +137,7 @@ pub enum Effect {
     Watch(Vec<WatchedHost>),
     /// Query a member while the HA cycles go on; answered by [`Event::Answered`].
     Ask(PeerQuery),
+    /// Request this lease from the voters' memory while the HA cycles go on. Only a success is answered, by
+    /// [`Event::LeaseExtended`].
+    ExtendLease(HeldLease),
 }

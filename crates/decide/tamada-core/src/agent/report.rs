@@ -188,6 +188,7 @@ impl Setup {
             data: Some(tamada_model::DataState::Unknown),
             supports_upgrade: true,
             supports_fast_failover: self.settings.fast_failover,
+            waits_for_extensions: self.me.is_voter,
             supports_switchback: self.settings.switchback_target().is_some(),
             supports_held_slots: self.settings.manage_synchronized_standby_slots,
             ..Member::default()

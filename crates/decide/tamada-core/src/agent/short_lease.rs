@@ -10,6 +10,7 @@ use crate::types::decision::{Decision, Reason, Verdict};
 use crate::types::fencing::WatchdogState;
 use crate::types::lease::Grantor;
 
+use super::extension::EXTENSION_INTERVAL;
 use super::plan::{Then, plan};
 use super::{Acting, Agent, Effect, Stage};
 
@@ -19,12 +20,13 @@ impl Agent {
         self.routine_renewal_at(now).filter(|_| self.is_idle())
     }
 
-    /// Only a primary whose last cycle had nothing else to do renews without a cycle.
+    /// Only a primary whose last cycle had nothing else to do renews without a cycle. An extension gets the first try.
     fn routine_renewal_at(&self, now: Now) -> Option<Mono> {
         let lease = self.state.lease.filter(|lease| lease.by == Grantor::Dcs && now.mono < lease.fence_at())?;
         let is_routine = self.status.reason == Some(Reason::LeaderWithLock) && !self.state.exit.shutting_down;
         let is_current = self.cluster().is_some() && !self.cycle.observation_stale && self.running.is_none();
-        lease.extra_renewal_at().filter(|_| is_routine && is_current)
+        let due = lease.extra_renewal_at().filter(|_| is_routine && is_current)?;
+        Some(if self.extensible_lease(now).is_some() { due + EXTENSION_INTERVAL } else { due })
     }
 
     /// Drops the result of a read or renewal that a stall has interrupted, so that a new renewal goes first. Otherwise

@@ -32,7 +32,8 @@ impl Agent {
             (true, Some(not_before)) => self.next_cycle(now).max(not_before),
             (true, None) => self.next_cycle(now),
         };
-        [fence, self.extra_renewal_at(now), self.member_keepalive_at(now)].into_iter().flatten().fold(cycle, Mono::min)
+        let others = [fence, self.extension_at(now), self.extra_renewal_at(now), self.member_keepalive_at(now)];
+        others.into_iter().flatten().fold(cycle, Mono::min)
     }
 
     pub(super) fn next_cycle(&self, now: Now) -> Mono {

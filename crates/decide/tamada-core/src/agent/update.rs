@@ -517,7 +517,7 @@ impl Agent {
         self.state.leader.retained_slots = names.into_iter().map(|name| (name, now.mono)).collect();
     }
 
-    fn refresh_retained_slots(&mut self, now: Now, effects: &mut Vec<Effect>) {
+    pub(super) fn refresh_retained_slots(&mut self, now: Now, effects: &mut Vec<Effect>) {
         let Some(seen) = self.observed.take() else {
             return;
         };

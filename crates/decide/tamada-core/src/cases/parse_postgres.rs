@@ -666,6 +666,8 @@ fn member_fields(tokens: &mut Tokens<'_>, record: &mut Member) -> bool {
         record.role = Some(tokens.role());
     } else if tokens.eat("without address") {
         record.conn_url = None;
+    } else if tokens.eat("a voter") {
+        record.waits_for_extensions = true;
     } else if tokens.eat("fast") {
         record.supports_fast_failover = true;
     } else if tokens.eat("site") {

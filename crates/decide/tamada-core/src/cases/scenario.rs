@@ -36,6 +36,8 @@ pub struct Scenario {
     requests: u64,
     /// The result of writes while the DCS is reachable; `None`: it depends on the DCS content.
     writes: Option<WriteOutcome>,
+    /// A majority of the voters confirms extensions, even while the DCS is unreachable.
+    voters_answer: bool,
     /// Changing the upstream by a reload has no effect.
     reload_is_lost: bool,
     /// Probe results that are delivered only when the scenario says so.
@@ -81,6 +83,7 @@ impl Scenario {
             exited: false,
             requests: 0,
             writes: None,
+            voters_answer: true,
             reload_is_lost: false,
             delayed_probes: None,
             delayed_answers: None,
@@ -242,6 +245,7 @@ impl Scenario {
             "show member writes" => self.shows_member_writes = true,
             "show the last key write" => self.shows_last_key_write = true,
             "show reports" => self.reports = Some(None),
+            "the voters are silent" => self.voters_answer = false,
             "probes are slow" => self.delayed_probes = Some(VecDeque::new()),
             "member writes are slow" => self.delayed_member_writes = Some(VecDeque::new()),
             "the next write is slow" => self.delayed_write = Some(VecDeque::new()),
@@ -408,6 +412,12 @@ impl Scenario {
             Effect::GuardAtMost(_) => {}
             Effect::StartTask(_, task) => self.emit(format!("begins the {}", task.text())),
             Effect::DismissLostLock(_) => self.emit("stops waiting for the vanished lock".to_owned()),
+            Effect::ExtendLease(lease) => {
+                let is_granted =
+                    self.voters_answer && self.fixture.cluster.leader_name() == Some(&self.fixture.me.name);
+                self.emit(format!("extends the lease: {}", if is_granted { "done" } else { "no majority" }));
+                return is_granted.then_some(Event::LeaseExtended(lease));
+            }
             Effect::GiveUpLease => self.emit("gives up the rest of its lease".to_owned()),
             Effect::Reply(_, reply) => {
                 self.emit(format!("replies {}: {}", reply.status, body(reply.body)));

@@ -40,6 +40,9 @@ pub fn holds_failsafe_lease(view: &View<'_>, cluster: &Cluster) -> bool {
     cluster.is_unlocked() && view.state.leads_by_failsafe(view.now.mono)
 }
 
+/// Each write costs a flush on every voter.
+const LOCK_WRITE_INTERVAL: Duration = Duration::from_secs(15);
+
 pub const LOCK_IS_FREE: &str = "the leader lock has expired and will be taken again";
 
 /// The promotion has made no progress within its limit, and nothing in its way could be cleared. Giving up the lock lets
@@ -68,7 +71,7 @@ pub fn renew(view: &View<'_>) -> Option<Renewal> {
         (Some(WriteOutcome::Indeterminate(reason) | WriteOutcome::Failed(reason)), _) => {
             Some(Renewal::Indeterminate(reason.clone()))
         }
-        (None, Some(LeaseState::Held)) if view.state.leads_by_failsafe(view.now.mono) => {
+        (None, Some(LeaseState::Held)) if view.state.leads_by_failsafe(view.now.mono) || is_write_due(view) => {
             Some(Renewal::Send(Decision::new(Verdict::Renew, Reason::LeaseDue).into()))
         }
         (Some(WriteOutcome::Done), _) | (None, Some(LeaseState::Held)) => None,
@@ -76,6 +79,16 @@ pub fn renew(view: &View<'_>) -> Option<Renewal> {
             Some(Renewal::Send(Decision::new(Verdict::Renew, Reason::LeaseDue).into()))
         }
     }
+}
+
+/// Extensions write nothing. The `renewal` key still shows other members that the holder is alive, and `/failsafe` must
+/// follow the members.
+fn is_write_due(view: &View<'_>) -> bool {
+    let has_failsafe_key =
+        view.cluster().and_then(|cluster| cluster.failsafe.as_ref()).is_some_and(|key| !key.is_empty());
+    let is_failsafe = view.settings.failsafe_mode.is_on() || has_failsafe_key;
+    let interval = if is_failsafe { view.settings.loop_wait } else { LOCK_WRITE_INTERVAL };
+    view.state.lease.is_some_and(|lease| lease.requested_at.since(lease.written_at) >= interval)
 }
 
 fn with_lock(view: &View<'_>, cluster: &Cluster, work: ActiveJob<'_>) -> Step {

@@ -89,7 +89,7 @@ fn publish_first(view: &View<'_>, cluster: &Cluster, lease: HeldLease, step: Ste
         Step::Gather(_) => false,
     };
     let publishes = view.is_primary() || leads_standby_cluster(view);
-    let is_due = || view.observed.gathered.renewal.is_none() && slots::is_status_due(view, cluster, lease.requested_at);
+    let is_due = || view.observed.gathered.renewal.is_none() && slots::is_status_due(view, cluster, lease.written_at);
     if is_routine && publishes && is_due() { Decision::new(Verdict::Renew, Reason::StatusChanged).into() } else { step }
 }
 

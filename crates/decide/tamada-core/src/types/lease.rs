@@ -35,6 +35,8 @@ pub const DISCONNECT_TIME: Duration = Duration::from_millis(600);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct HeldLease {
     pub requested_at: Mono,
+    /// When the last write of the lock was requested. That is earlier than `requested_at` after an extension.
+    pub written_at: Mono,
     pub ttl: Duration,
     pub by: Grantor,
     /// How long the response took.
@@ -76,7 +78,8 @@ pub enum LeaseState {
 
 impl HeldLease {
     pub fn from_dcs(requested_at: Mono, ttl: Duration) -> Self {
-        Self { requested_at, ttl, by: Grantor::Dcs, latency: Duration::ZERO, resumed_at: None, may_stop_late: false }
+        let (written_at, by, latency) = (requested_at, Grantor::Dcs, Duration::ZERO);
+        Self { requested_at, written_at, ttl, by, latency, resumed_at: None, may_stop_late: false }
     }
 
     pub fn ends_at(&self) -> Mono {

@@ -316,3 +316,45 @@ fn sync_stays_outdated_while_the_keys_are_deleted_and_restored_one_at_a_time() {
     client.read(340, "b", renewed("b", 10));
     assert_eq!(client.known.outdated_sync(), None);
 }
+
+/// A client of the embedded store that has seen `a` as the leader at second 100, and the lock free at second 110.
+fn after_extensible_lock(before: Option<String>, after: Option<String>) -> Client {
+    let mut client = Client { known: KnownLock::new("me".into()).with_extensions(true), ..Client::new() };
+    client.read(100, "a", before);
+    client.read(110, "", after);
+    client
+}
+
+#[test]
+fn an_extension_is_awaited_from_when_the_lock_was_first_seen_free() {
+    let mut client = after_extensible_lock(renewed("a", 5), renewed("a", 5));
+    client.read(120, "", renewed("a", 5));
+    assert_eq!([120, 129, 139].map(|second| client.wait(second)), [waits("a", 129), waits("a", 139), None]);
+    assert!(client.known.must_read(client.reset, at(129)));
+
+    assert_eq!(after_extensible_lock(None, None).wait(110), waits("a", 140), "the record was deleted earlier");
+    assert_eq!(after_extensible_lock(renewed("a", 5), record("a", 6, None)).wait(110), None, "a release");
+}
+
+#[test]
+fn the_voters_rule_an_extension_out_only_after_the_recorded_lease() {
+    let mut client = after_extensible_lock(renewed("a", 5), renewed("a", 5));
+    assert_eq!(client.known.extension_in_doubt(at(128)), None);
+    let asked = client.known.extension_in_doubt(at(129)).unwrap();
+    client.known.on_extension_ruled_out(&asked);
+    client.read(130, "", renewed("a", 5));
+    assert_eq!(client.wait(130), None);
+
+    client.read(131, "", renewed("b", 6));
+    client.known.on_extension_ruled_out(&asked);
+    assert!(client.known.extension.is_some(), "the answer was about the former holder");
+}
+
+#[test]
+fn only_a_running_lease_is_extended() {
+    let mut known = Client::new().known;
+    known.on_granted(KeyVersion::new("1"), at(129), Reset::default(), at(100));
+    assert!(known.on_extended(at(150), at(128)));
+    assert!(!known.on_extended(at(170), at(150)));
+    assert_eq!(known.own_lease(at(150)), None);
+}

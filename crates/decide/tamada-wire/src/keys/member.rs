@@ -56,6 +56,7 @@ fn read_field(member: &mut Member, key: &str, value: Value) {
         "equivalence" => member.equivalence = read_struct(&value).map(Arc::new),
         "upgrade" => member.supports_upgrade = truthy(&value),
         "fast_failover" => member.supports_fast_failover = truthy(&value),
+        "extensions" => member.waits_for_extensions = truthy(&value),
         "switchback" => member.supports_switchback = truthy(&value),
         "copies_slots" => member.copies_slots = truthy(&value),
         "held_slots" => member.supports_held_slots = truthy(&value),
@@ -144,6 +145,7 @@ fn put_member(member: &Member, fields: &mut ObjectWriter) {
     fields.put_some("equivalence", member.equivalence.as_deref());
     fields.put_flag("upgrade", member.supports_upgrade);
     fields.put_flag("fast_failover", member.supports_fast_failover);
+    fields.put_flag("extensions", member.waits_for_extensions);
     fields.put_flag("switchback", member.supports_switchback);
     fields.put_flag("held_slots", member.supports_held_slots);
     fields.put_flag("copies_slots", member.copies_slots);

@@ -61,7 +61,7 @@ impl Node {
     pub fn execute(&self, request: Request) -> Reply {
         let machine = self.machine();
         match request {
-            Request::Submit(command) | Request::Defer(command) => {
+            Request::Submit(command) => {
                 let log_id = position(machine.applied().borrow().index.map_or(0, |index| index + 1));
                 let entry = Entry { log_id, payload: EntryPayload::Normal(Batch(vec![command])) };
                 Reply::Outcome(self.apply(vec![entry]).remove(0).remove(0))
@@ -73,6 +73,7 @@ impl Node {
             Request::Lease(id) => Reply::Lease(machine.lease(id)),
             Request::Leases => Reply::Leases(machine.leases()),
             Request::Status => Reply::Status(status()),
+            Request::Extend { .. } | Request::ExtensionAge { .. } => Reply::Age(std::time::Duration::ZERO),
             Request::Change(_) | Request::Join { .. } => Reply::Message("done".into()),
         }
     }

@@ -153,6 +153,8 @@ fn client_requests() -> Vec<Request> {
     requests.splice(4..4, [read, Request::Lease(7), Request::Leases, Request::Status]);
     requests.push(Request::Change(MemberChange::Add { address: "b:2222".into() }));
     requests.push(Request::Join { node: 2, address: "b:2222".into() });
+    requests.push(Request::Extend { key: "/a/1".into(), lease: 7 });
+    requests.push(Request::ExtensionAge { keys: vec!["/a/1".into()], enough: std::time::Duration::ZERO });
     requests
 }
 
@@ -172,7 +174,6 @@ pub fn requests() -> Vec<(Rpc, Vec<u8>)> {
     let hop = Hop::Last(Some(tamada_raft::request::Follower { node: 2, vote }));
     let envelope = |request| RequestEnvelope { request, timeout: Duration::from_secs(1), hop }.to_bytes();
     let others = [
-        (Rpc::Request, envelope(Request::Defer(commands().remove(0)))),
         (Rpc::Watch, codec::encode_range(&Range { at: Some(2), ..Range::of(Keys::prefix(b"/a/")) })),
         (Rpc::Append, append_to_bytes(2, Quorum::Lost, &append)),
         (Rpc::Snapshot, snapshot_to_bytes(2, &vote, &Snapshot { meta, snapshot: Box::new(content.into()) })),

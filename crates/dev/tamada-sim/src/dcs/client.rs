@@ -250,10 +250,10 @@ impl Client {
     pub fn on_response(&mut self, request: &Request, response: Response, now: Mono) -> NextStep {
         let Message { payload, step, earlier_attempt, sent_at } = request.message();
         match response {
-            Response::Cluster { cluster, revision, renewal, ours } => {
+            Response::Cluster { cluster, revision, renewal, is_extended, ours } => {
                 let went_back = match payload {
                     Payload::Read { at_least, .. } => revision < *at_least,
-                    Payload::Write(_) => false,
+                    Payload::Write(_) | Payload::Extend(_) => false,
                 };
                 // A lower revision means that the DCS was restored from a backup.
                 self.seen = if went_back { revision } else { self.seen.max(revision) };
@@ -264,7 +264,7 @@ impl Client {
                 if self.has_foreign_key(&cluster) {
                     self.own_keys.member_at = 0;
                 }
-                self.on_cluster(cluster, renewal.as_deref(), *sent_at, now)
+                self.on_cluster(cluster, renewal.as_deref(), is_extended, *sent_at, now)
             }
             Response::Written(Outcome { revision, result }) => {
                 self.seen = self.seen.max(revision);
@@ -295,7 +295,7 @@ impl Client {
     pub fn on_timeout(&mut self, request: &Request) -> WriteOutcome {
         let why = "the DCS did not answer".to_owned();
         match &request.message().step {
-            Step::Read | Step::BeginLease { .. } => return WriteOutcome::Failed(why),
+            Step::Read | Step::BeginLease { .. } | Step::Extend { .. } => return WriteOutcome::Failed(why),
             Step::Leased { op: LeasedOp::Lock(operation, _) | LeasedOp::Release(operation), .. }
             | Step::Release(operation) => match operation.access() {
                 Access::Read => return WriteOutcome::Failed(why),
@@ -322,6 +322,7 @@ impl Client {
                 }
                 self.on_leased_reply(*lease, op, response)
             }
+            Step::Extend { lease, ttl } => self.on_extension_reply(*lease, *ttl, response),
             Step::Release(operation) => self.on_lock_reply(operation, &Updates::default(), 0, response),
             Step::Create { value } => self.created(value, response),
             Step::Swap { wanted } => self.swapped(wanted.as_ref(), response),
@@ -354,6 +355,7 @@ impl Client {
             Step::Leased { lease, op, attempt } => {
                 self.lease_is_gone(*lease, op, *attempt, refused.earlier_attempt, now)
             }
+            Step::Extend { .. } => NextStep::conflict(),
             Step::Read | Step::Release(_) | Step::Create { .. } | Step::Swap { .. } | Step::Write => {
                 unreachable!("{why:?} for a request without a lease")
             }

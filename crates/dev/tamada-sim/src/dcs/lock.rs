@@ -1,6 +1,7 @@
 //! Carries the transactions of the lock protocol, which the real backends share, to the DCS model.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tamada_core::DcsWrite;
 use tamada_dcs_lock::known::{Reading, Recovery};
@@ -10,7 +11,7 @@ use tamada_model::{Cluster, LostLock, Mono, ShutdownPosition, WriteOutcome};
 
 use super::client::{Client, NextStep, WriteReply};
 use super::own_keys::{Leading, Updates, WrittenLock};
-use super::request::{Attempt, EarlierAttempt, LeasedOp, Request, Step};
+use super::request::{Attempt, EarlierAttempt, LeasedOp, Payload, Request, Step};
 
 impl Client {
     /// Begins a write of the lock with a new record.
@@ -32,12 +33,17 @@ impl Client {
         &mut self,
         cluster: Arc<Cluster>,
         renewal: Option<&str>,
+        is_extended: bool,
         asked_at: Mono,
         now: Mono,
     ) -> NextStep {
         let (renewal, reset, ttl) = (renewal.map(str::as_bytes), self.reset, self.longest_ttl);
         match self.known.on_read(Reading { cluster: &cluster, renewal, reset, asked_at, ttl }, now) {
             Recovery::Trust => {
+                // The voters' answer comes with the read, so it counts from when that was sent.
+                if let Some(extension) = self.known.extension_in_doubt(asked_at).filter(|_| !is_extended) {
+                    self.known.on_extension_ruled_out(&extension);
+                }
                 match (self.known.lost(now).filter(|_| cluster.is_unlocked()), self.known.outdated_sync()) {
                     (None, None) => NextStep::Cluster(cluster),
                     (lost_lock, outdated_sync) => {
@@ -49,6 +55,25 @@ impl Client {
             Recovery::Reclaim { .. } => NextStep::Send(self.claim(Operation::take, Updates::default(), now)),
             Recovery::DeleteOwnKey => NextStep::Send(self.release(None, now)),
         }
+    }
+
+    /// Call this before the first request.
+    pub fn use_extensions(&mut self, is_extensible: bool) {
+        self.known = self.known.clone().with_extensions(is_extensible);
+    }
+
+    pub fn extend(&self, ttl: Duration, now: Mono) -> Option<Request> {
+        let may_extend = self.known.own_lease(now).is_some() && !self.known.must_read(self.reset, now);
+        let lease = self.lease.usable(ttl).filter(|_| may_extend)?;
+        Some(Request::new(Payload::Extend(lease), Step::Extend { lease, ttl }, now))
+    }
+
+    pub(super) fn on_extension_reply(&mut self, lease: LeaseId, ttl: Duration, written: WriteReply<'_>) -> NextStep {
+        if !written.reply.succeeded || !self.known.on_extended(written.sent_at + ttl, written.now) {
+            return NextStep::conflict();
+        }
+        self.lease.renewed(lease, written.sent_at);
+        NextStep::Written(WriteOutcome::Done)
     }
 
     /// Whether the cluster must be read before this write.

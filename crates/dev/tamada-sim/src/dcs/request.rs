@@ -25,8 +25,13 @@ pub(super) struct Message {
 /// The part that the DCS reads.
 #[derive(Clone, Debug)]
 pub(super) enum Payload {
-    Read { at_least: Revision, member: Key },
+    Read {
+        at_least: Revision,
+        member: Key,
+    },
     Write(Txn),
+    /// Extends the lease, if the lock is attached to it.
+    Extend(LeaseId),
 }
 
 /// The part that the client reads: which step of an operation this request is.
@@ -45,6 +50,10 @@ pub(super) enum Step {
         lease: LeaseId,
         op: LeasedOp,
         attempt: Attempt,
+    },
+    Extend {
+        lease: LeaseId,
+        ttl: Duration,
     },
     /// A step of a release, which needs no lease.
     Release(Operation),
@@ -107,6 +116,10 @@ impl Request {
         matches!(&self.0.payload, Payload::Write(txn) if is_takeover(txn))
     }
 
+    pub fn is_extension(&self) -> bool {
+        matches!(self.0.payload, Payload::Extend(_))
+    }
+
     /// A short name for the trace.
     pub fn name(&self) -> &'static str {
         match &self.0.step {
@@ -116,6 +129,7 @@ impl Request {
             Step::Leased { op: LeasedOp::Lock(operation, _) | LeasedOp::Release(operation), .. }
             | Step::Release(operation) => operation.name(),
             Step::Leased { op: LeasedOp::Touch { .. }, .. } => "touch",
+            Step::Extend { .. } => "extend",
             Step::Create { .. } => "create",
             Step::Swap { .. } => "compare and swap",
             Step::Write => "write",

@@ -49,7 +49,7 @@ pub(super) fn new_member(host: Host, named_after: Host, clock: Clock, tags: Tags
         may_bootstrap: true,
         has_leaderless_method: false,
         has_backups: false,
-        is_voter: false,
+        is_voter: script.has_extensions,
     };
     let dynamic = initial_config(script);
     let settings = settings(&dynamic);
@@ -215,6 +215,7 @@ impl World {
         member.process = AgentProcess::Starting(Starting { since, stopping: false });
         let id = u64::from(member.epoch) * CLIENT_IDS_PER_EPOCH + host.0 as u64 + 1;
         member.dcs = Client::new(member.setup.me.name.clone(), member.setup.settings.lock_ttl(), id);
+        member.dcs.use_extensions(self.script.has_extensions);
         member.dcs.set_times(member.setup.settings.dcs_timeouts());
         // The guard is still running, or starts with the agent.
         member.guard.alive = true;
@@ -506,6 +507,7 @@ impl World {
                 let member = &mut self.members[host.0];
                 member.dcs.dismiss(&lost, member.clock.mono(self.now));
             }
+            Effect::ExtendLease(lease) => self.extend(host, lease),
             Effect::GiveUpLease => self.members[host.0].dcs.give_up_lease(),
             Effect::GuardAtMost(lease) => self.bound_guard(host, lease),
             Effect::Reply(_, reply) => {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_core::{DcsWrite, Event, GrantedTtl};
+use tamada_core::{DcsWrite, Event, GrantedTtl, HeldLease};
 use tamada_dcs_lock::name::LockWrite;
 use tamada_model::{Cluster, Member as Record, PostgresFacts, Probe, WriteOutcome};
 
@@ -48,6 +48,13 @@ impl World {
         let (request, kind) =
             (member.dcs.write(write, now), RequestKind::Write { renews: write.requests_lock(), acquires });
         self.post(host, PendingRequest { request, sent_at, deadline, kind });
+    }
+
+    pub(super) fn extend(&mut self, host: Host, lease: HeldLease) {
+        let member = &self.members[host.0];
+        if let Some(request) = member.dcs.extend(lease.ttl, member.clock.mono(self.now)) {
+            self.send(host, request, RequestKind::Extend(lease), lease.ttl);
+        }
     }
 
     pub(super) fn touch(&mut self, host: Host, record: &Arc<Record>, timeout: Duration) {
@@ -102,7 +109,7 @@ impl World {
             .map(|request_id| request_id.deadline)
             .unwrap_or(self.now);
         let timeout_event = SimEvent::DcsTimeout { host: from, epoch, request_id };
-        if self.dcs_faults.down > 0 {
+        if self.dcs_faults.down > 0 || self.dcs_faults.stalled > 0 && !request.is_extension() {
             return self.queue.put(deadline.max(self.now), timeout_event);
         }
         let had_leader = self.dcs.leader().is_some();
@@ -165,7 +172,11 @@ impl World {
                 let request = member.dcs.read(mono);
                 self.post(to, PendingRequest { request, sent_at, deadline, kind });
             }
-            (NextStep::Written(_), RequestKind::KeepAlive) => {}
+            (NextStep::Written(WriteOutcome::Done), RequestKind::Extend(lease)) => {
+                member.renewed = member.renewed.max(Some((sent_at, lease.ttl)));
+                self.deliver(to, Event::LeaseExtended(lease));
+            }
+            (NextStep::Written(_), RequestKind::KeepAlive | RequestKind::Extend(_)) => {}
             (NextStep::Untrusted, kind) => {
                 if let Some(request) = member.dcs.keep_alive(mono) {
                     self.post(to, PendingRequest { request, sent_at, deadline, kind: RequestKind::KeepAlive });
@@ -174,7 +185,11 @@ impl World {
             }
             (
                 NextStep::Cluster(_),
-                RequestKind::Write { .. } | RequestKind::Touch | RequestKind::MemberKey(..) | RequestKind::KeepAlive,
+                RequestKind::Write { .. }
+                | RequestKind::Touch
+                | RequestKind::MemberKey(..)
+                | RequestKind::KeepAlive
+                | RequestKind::Extend(_),
             ) => {
                 unreachable!("a write is answered with a result")
             }
@@ -227,7 +242,7 @@ impl World {
                 self.deliver(host, Event::WriteDone(outcome));
             }
             RequestKind::Touch => self.deliver(host, Event::MemberPublished),
-            RequestKind::KeepAlive => {}
+            RequestKind::KeepAlive | RequestKind::Extend(_) => {}
         }
     }
 

@@ -91,6 +91,7 @@ impl World {
             Fault::LoseData(host) => self.lose_data(host),
             Fault::Net(rule) => self.net.add_rule(number, rule),
             Fault::DcsDown => self.dcs_faults.down += 1,
+            Fault::DcsDisksStall => self.dcs_faults.stalled += 1,
             Fault::DcsSlow(most) => self.dcs_faults.slow = most,
             Fault::DcsDropsReplies => self.dcs_faults.drops_replies += 1,
             Fault::DcsElection => self.dcs.new_leader(self.now),
@@ -151,6 +152,7 @@ impl World {
                 backup.inspect(|(_, backup)| self.lose_dcs_data(|dcs, now| dcs.restore(backup, now)));
             }
             Fault::DcsDown => self.dcs_faults.down -= 1,
+            Fault::DcsDisksStall => self.dcs_faults.stalled -= 1,
             Fault::DcsSlow(_) => self.dcs_faults.slow = Duration::ZERO,
             Fault::DcsDropsReplies => self.dcs_faults.drops_replies -= 1,
             Fault::RemoteSiteFault(RemoteSiteFault::PowerOff) => self.power_on_remote_site(),

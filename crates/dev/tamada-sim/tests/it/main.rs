@@ -1,6 +1,7 @@
 //! Integration tests of the simulator.
 
 mod dcs;
+mod extensions;
 mod fast_failover;
 mod membership;
 mod partitions;

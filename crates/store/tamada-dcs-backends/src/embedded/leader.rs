@@ -1,16 +1,18 @@
 //! Carries the transactions of the lock protocol to the embedded store.
 
 use std::sync::MutexGuard;
+use std::time::Duration;
 
 use tamada_dcs::kv::{Intent, LockOps};
 use tamada_dcs::local_state::PendingWrites;
 use tamada_dcs::{Grant, LockResult, Reset, WriteResult};
 use tamada_dcs_lock::txn::{Op, Reply};
 use tamada_dcs_lock::{Access, Holder, Operation, Response};
-use tamada_model::{ShutdownPosition, Takeover};
+use tamada_model::{Mono, ShutdownPosition, Takeover};
 use tamada_os::clock::Deadline;
 use tamada_os::locked;
 use tamada_raft::Refusal;
+use tamada_wire::keys::LEADER;
 
 use super::backend::Embedded;
 use super::ops::range;
@@ -32,6 +34,21 @@ impl LockOps for Embedded {
             return write_result(as_not_sent(error));
         }
         lock::run(self, Operation::release(last, renewal.into()), None, deadline).await.map(|(version, _)| version)
+    }
+
+    const EXTENDS: bool = true;
+
+    async fn extend(&self, ttl: Duration, deadline: Deadline) -> bool {
+        let Some(lease) = self.lease.state().usable(ttl) else { return false };
+        self.extend_lease(lease, self.local.keys.key(LEADER), deadline).await
+    }
+
+    async fn rules_out_extension(&self, ttl: Duration, deadline: Deadline) -> bool {
+        self.client.rules_out_extension(self.local.keys.key(LEADER).into(), ttl, deadline.left()).await
+    }
+
+    fn extended_at(&self) -> Option<Mono> {
+        self.client.extended_at(&self.local.keys.key(LEADER)).map(Mono::new)
     }
 
     fn last_reset(&self) -> Reset {

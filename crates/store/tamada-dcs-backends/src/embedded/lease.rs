@@ -86,6 +86,19 @@ impl Embedded {
         }
     }
 
+    /// Renews the lease without a flush, if it still runs and has this key.
+    pub async fn extend_lease(&self, lease: LeaseId, key: Vec<u8>, deadline: Deadline) -> bool {
+        let sent_at = mono();
+        let result = self.client.extend(key.into(), lease.cast_signed(), deadline.left()).await;
+        let is_confirmed = result.inspect_err(|error| debug!("the lease was not extended: {error}")).is_ok();
+        let mut state = self.lease.state();
+        let counts = is_confirmed && state.runs(lease, mono());
+        if counts {
+            state.renewed(lease, sent_at);
+        }
+        counts
+    }
+
     /// Runs a transaction under the lease. If the lease has expired, retries once under a new one.
     pub async fn under_lease(
         &self,

@@ -9,7 +9,7 @@ use tamada_dcs::conformance::times;
 use tamada_dcs::kv::{Intent, KeyOps, KvBackend, LockOps, publish_member};
 use tamada_dcs::local_state::PendingWrites;
 use tamada_dcs_lock::{Next, Operation};
-use tamada_model::{DcsScope, DcsTimeouts, Lsn, Member, MemberName, ShutdownPosition, Timeline};
+use tamada_model::{DcsScope, Lsn, MemberName, ShutdownPosition, Timeline};
 use tamada_os::clock::Deadline;
 use tamada_raft::transport::Security;
 use tamada_raft::{Client, KeyValue, Outcome, Refusal, Submitted, Txn, Voter, VoterConfig};
@@ -245,39 +245,4 @@ async fn the_watch_starts_over_when_the_revision_goes_back() {
         WriteResult::Done(_)
     ));
     deadline().limit(changed.changed()).await.expect("the new leader is noticed").expect("it runs");
-}
-
-#[tokio::test]
-async fn only_the_frequent_renewals_of_a_streaming_standby_are_deferred() {
-    let fixture = Fixture::new();
-    let a = fixture.member("a");
-    let lease = a.ensure_lease(deadline()).await.expect("a lease");
-    let streaming = Member { replication_state: Some("streaming".into()), ..Member::default() };
-    assert!(!a.defer_renewal(&streaming, lease), "renewals are rare");
-
-    // The lease keeps its long TTL, so a slow machine cannot use it up.
-    let [ttl, lock_ttl, retry_timeout] = [3, 3, 1].map(Duration::from_secs);
-    a.local().set_times(DcsTimeouts { ttl, lock_ttl, retry_timeout });
-    assert!(a.defer_renewal(&streaming, lease));
-    assert!(!a.defer_renewal(&Member::default(), lease), "it does not stream");
-    a.local().set_leading(true);
-    assert!(!a.defer_renewal(&streaming, lease), "a standby leader streams too");
-
-    a.local().set_leading(false);
-    a.local().set_times(DcsTimeouts { ttl: TTL + retry_timeout * 2, lock_ttl, retry_timeout });
-    assert!(!a.defer_renewal(&streaming, lease), "too little of that TTL is left to repeat a lost renewal");
-}
-
-#[test]
-fn only_frequent_renewals_are_deferred_and_a_lost_one_can_be_repeated() {
-    for (times, expected) in [
-        ([3.0, 3.0, 1.0], Some(1800)),
-        ([4.0, 3.0, 0.5], Some(3400)),
-        ([6.0, 5.0, 2.0], Some(3600)),
-        ([30.0, 29.0, 10.0], None),
-    ] {
-        let [ttl, lock_ttl, retry_timeout] = times.map(Duration::from_secs_f64);
-        let left = super::writes::left_for_deferral(tamada_model::DcsTimeouts { ttl, lock_ttl, retry_timeout });
-        assert_eq!(left, expected.map(Duration::from_millis));
-    }
 }

@@ -1,13 +1,11 @@
 //! Reads from the embedded store, and writes of all keys except the leader lock.
 
-use std::time::Duration;
-
 use tamada_dcs::kv::{Item, KeyOps, MemberOps, Precondition, after_lost_reply};
 use tamada_dcs::local_state::{NAMESPACE_SEARCH_LIMIT, Published};
 use tamada_dcs::{DcsError, WriteResult};
 use tamada_dcs_lock::lease::touch_txn;
 use tamada_dcs_lock::txn::{revision, version};
-use tamada_model::{DcsTimeouts, Member};
+use tamada_model::Member;
 use tamada_os::clock::{Deadline, mono};
 use tamada_raft::{KeyValue, Keys, Part, Range};
 
@@ -72,7 +70,7 @@ impl KeyOps for Embedded {
 impl MemberOps for Embedded {
     async fn touch(
         &self,
-        record: &Member,
+        _: &Member,
         value: &str,
         unchanged: Option<Published>,
         expected: Option<&Item>,
@@ -83,9 +81,9 @@ impl MemberOps for Embedded {
             Err(error) => return WriteResult::Failed(error.into_error()),
         };
         let is_fresh = self.lease.state().is_fresh(lease, self.local.times().member_renewal_interval(), mono());
-        // Deferring comes first: after a skipped renewal, too little of the lease may be left to defer the next.
         if let Some(published) = unchanged.filter(|published| published.session == Some(lease.to_string()))
-            && (self.defer_renewal(record, lease) || is_fresh)
+            && (is_fresh
+                || self.extend_lease(lease, self.local.member_key(), Deadline::after(deadline.left() / 2)).await)
         {
             return WriteResult::Done(published);
         }
@@ -106,22 +104,7 @@ impl MemberOps for Embedded {
     }
 }
 
-/// How much of a lease must be left to defer its renewal, or `None` if renewals are too rare to share log entries.
-///
-/// If the renewal is lost, the next HA cycle still has 4/5 of `retry_timeout` for an ordinary one, because `loop_wait` is
-/// at most `ttl` − 2 × `retry_timeout`.
-pub(super) fn left_for_deferral(times: DcsTimeouts) -> Option<Duration> {
-    let is_frequent = times.lock_ttl <= Duration::from_secs(5);
-    is_frequent.then(|| times.ttl.saturating_sub(times.retry_timeout * 6 / 5))
-}
-
 impl Embedded {
-    /// A streaming standby's lease only keeps it listed.
-    pub(super) fn defer_renewal(&self, record: &Member, lease: u64) -> bool {
-        let left = left_for_deferral(self.local.times()).filter(|_| record.is_streaming() && !self.local.is_leading());
-        left.is_some_and(|left| self.client.defer_renewal(lease.cast_signed(), left))
-    }
-
     async fn delete_keys(&self, keys: Keys, deadline: Deadline) -> WriteResult {
         match self.submit(txn([], [delete(keys)], []), deadline).await {
             Ok(response) => done(&response),

@@ -18,6 +18,9 @@
 //! A new leader may propose an expiry while a renewal is in its log but not yet applied. That expiry is harmless: it
 //! follows the renewal in the log and names the index of the older renewal, so `Keyspace` ignores it.
 //!
+//! A voter can miss an extension, which is not in the log, so the leader asks a majority before it acts on a timer (see
+//! `node::extension`).
+//!
 //! A timestamp in the log was rejected: it would have to be compared with another host's clock, or a new leader would
 //! have to guess its age.
 
@@ -100,6 +103,13 @@ impl LeaseTimers {
             let known = before.get(&lease.id).filter(|timer| timer.renewed == lease.renewed);
             let received = known.map_or(now, |timer| timer.received);
             self.start(lease.id, Timer { renewed: lease.renewed, received, ttl: lease.ttl });
+        }
+    }
+
+    /// Counts the lease from an extension, if that is later.
+    pub(super) fn extend(&mut self, id: LeaseId, at: Duration) {
+        if let Some(timer) = self.leases.get(&id).filter(|timer| timer.received < at) {
+            self.start(id, Timer { received: at, ..*timer });
         }
     }
 

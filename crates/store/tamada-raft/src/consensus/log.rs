@@ -133,6 +133,13 @@ impl LogStore {
         self.locked().last
     }
 
+    /// The entries after this one, also those that are still being written. `None` if not all are in memory.
+    pub(crate) fn cached_after(&self, position: Option<LogId<u64>>) -> Option<Vec<Entry>> {
+        let (log, from) = (self.locked(), next_index(position));
+        let records = (log.first() <= from).then(|| log.between(from, next_index(log.last)))?;
+        records.iter().map(|record| decode(record).ok()).collect()
+    }
+
     /// Unlike openraft's metrics, this has a vote before any other node learns of it.
     pub(crate) fn vote(&self) -> Option<Vote<u64>> {
         self.locked().vote

@@ -3,8 +3,6 @@
 //! openraft handles one entry at a time: it writes it, waits for fsync, and replicates it. With an fsync of half a
 //! second that allows two entries per second, and leases would expire while their renewals are queued. Commands that
 //! arrive while an entry is in flight therefore go into the next entry together.
-//!
-//! An entry costs every voter an fsync, so a command that is not urgent waits for one that is.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -54,8 +52,6 @@ struct HoldEnd {
 
 struct Proposal {
     command: Command,
-    /// Until when it may wait for another command.
-    latest: Deadline,
     done: oneshot::Sender<Result<Outcome, ProposeError>>,
 }
 
@@ -89,14 +85,9 @@ impl Proposer {
     /// node. The errors are those of `Raft::client_write`. A command whose caller gives up while it is queued is never
     /// proposed.
     pub(crate) async fn propose(&self, command: Command) -> Result<Outcome, ProposeError> {
-        self.propose_within(Duration::ZERO, command).await
-    }
-
-    /// Like [`Self::propose`], but waits up to `wait` to share the entry of another command.
-    pub(crate) async fn propose_within(&self, wait: Duration, command: Command) -> Result<Outcome, ProposeError> {
         let stopped = || RaftError::Fatal(Fatal::Stopped);
         let (done, answer) = oneshot::channel();
-        self.queue.send(Proposal { command, latest: Deadline::after(wait), done }).await.map_err(|_| stopped())?;
+        self.queue.send(Proposal { command, done }).await.map_err(|_| stopped())?;
         answer.await.unwrap_or_else(|_| Err(stopped()))
     }
 }
@@ -107,13 +98,6 @@ async fn run(raft: Raft, hold: Hold, mut waiting: mpsc::Receiver<Proposal>) {
         if received.is_empty() {
             let Some(first) = waiting.recv().await else { return };
             received.push_back(first);
-        }
-        while received.len() < BATCH_COMMANDS_MAX
-            && let Some(latest) = received.iter().map(|proposal| proposal.latest).min_by_key(|latest| latest.left())
-            && !latest.has_passed()
-            && let Some(Some(next)) = latest.limit(waiting.recv()).await
-        {
-            received.push_back(next);
         }
         while hold.applies() {
             tokio::time::sleep(HOLD_CHECK_INTERVAL).await;

@@ -13,6 +13,7 @@ use openraft::{AnyError, EntryPayload, LogId, OptionalSend, RaftSnapshotBuilder,
 use tamada_os::locked;
 use tokio::sync::watch;
 
+use super::extensions::Extensions;
 use super::leases::{LeaseTimers, ReceiveTimes};
 use super::purge_gate::{PurgeGate, SnapshotAction};
 use super::watches::Watches;
@@ -45,6 +46,7 @@ struct State {
     digests: VecDeque<u64>,
     membership: StoredMembership,
     leases: LeaseTimers,
+    extensions: Extensions,
     watches: Watches,
 }
 
@@ -59,6 +61,7 @@ pub struct AppliedPosition {
 impl StateMachine {
     pub(super) fn open(disk: &Disk, snapshot: Option<&(Bytes, Bytes)>) -> Result<Self, CodecError> {
         let mut state = State::default();
+        state.extensions.assume_all(clock::boottime());
         if let Some((meta_bytes, content)) = snapshot {
             state.replace(&entry::snapshot_from_bytes(meta_bytes)?, Keyspace::from_snapshot(content)?);
         }
@@ -160,6 +163,33 @@ impl StateMachine {
         self.locked().keyspace.leases().map(|lease| lease.id).collect()
     }
 
+    /// The membership as of the last applied entry.
+    pub(crate) fn membership(&self) -> StoredMembership {
+        self.locked().membership.clone()
+    }
+
+    /// Records that this voter has confirmed an extension now.
+    pub(crate) fn extend(&self, key: &Bytes, id: LeaseId) {
+        let (State { keyspace, leases, extensions, .. }, now) = (&mut *self.locked(), clock::boottime());
+        if let Some(lease) = keyspace.lease(id) {
+            extensions.confirm(key.clone(), lease.ttl, now);
+            leases.extend(id, now);
+        }
+    }
+
+    /// Counts the lease from an extension that another voter has reported.
+    pub(crate) fn postpone_expiry(&self, id: LeaseId, extended_at: Duration) {
+        self.locked().leases.extend(id, extended_at);
+    }
+
+    pub(crate) fn extended_at(&self, key: &[u8]) -> Option<Duration> {
+        self.locked().extensions.confirmed_at(key)
+    }
+
+    pub(crate) fn extension_age(&self, keys: &[Bytes]) -> Duration {
+        clock::boottime().saturating_sub(self.locked().extensions.latest(keys))
+    }
+
     /// The leases that have expired by `now`. Only the Raft leader may act on this; see `leases`.
     pub fn expired_leases(&self, now: Duration) -> Vec<Expiry> {
         self.locked().leases.expired(now)
@@ -207,6 +237,7 @@ impl State {
 
     fn change_members(&mut self, at: LogId<u64>, membership: Membership) -> Vec<Outcome> {
         self.membership = StoredMembership::new(Some(at), membership);
+        self.extensions.assume_all(clock::boottime());
         Vec::new()
     }
 
@@ -224,6 +255,7 @@ impl State {
         self.digests = [self.keyspace.digest()].into();
         self.membership = meta.last_membership.clone();
         self.leases.rebuild(&self.keyspace, clock::boottime());
+        self.extensions.assume_all(clock::boottime());
         self.watches.notify_since(before, &self.keyspace);
     }
 

@@ -6,17 +6,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use tokio::time::sleep;
 
 use super::Node;
 use super::status::Leader;
 use crate::check_timer::check_after;
-use crate::{Command, clock};
+use crate::{Command, Expiry, clock};
 
 /// tokio's timers pause while the host is suspended, and leases do not, so never sleep longer than this.
 const SLEEP_MAX: Duration = Duration::from_secs(1);
-/// The delay after a proposal that failed.
+/// The delay after a query or a proposal that failed.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) async fn expire_leases(node: Arc<Node>) {
     let mut applied = node.machine.applied();
@@ -36,8 +38,21 @@ pub(super) async fn expire_leases(node: Arc<Node>) {
             }
             continue;
         }
-        if node.proposer.propose(Command::Expire(due)).await.is_err() {
+        let ended =
+            Vec::from_iter(join_all(due.into_iter().map(|due| unextended(&node, due))).await.into_iter().flatten());
+        if !ended.is_empty() && node.proposer.propose(Command::Expire(ended)).await.is_err() {
             sleep(RETRY_INTERVAL).await;
         }
     }
+}
+
+/// Returns the expiry if a majority rules out that the lease was extended.
+async fn unextended(node: &Node, due: Expiry) -> Option<Expiry> {
+    let (lease, began) = (node.machine.lease(due.lease)?, clock::boottime());
+    match node.extension_age(&lease.keys, lease.ttl, began + QUERY_TIMEOUT).await {
+        Ok(age) if age >= lease.ttl => return Some(due),
+        Ok(age) => node.machine.postpone_expiry(due.lease, began.saturating_sub(age)),
+        Err(_) => sleep(RETRY_INTERVAL).await,
+    }
+    None
 }

@@ -181,7 +181,7 @@ impl Node {
         let vote = self.log.vote().filter(|_| !request.is_write() && !is_in_doubt);
         let hop = Hop::Last(vote.map(|vote| Follower { node: self.me, vote }));
         let to = match leader {
-            Leader::Me => return self.while_leader(request, deadline, sent).await,
+            Leader::Me => return self.while_leader(request, sent).await,
             Leader::Other { address, .. } => address,
             Leader::Unknown => return Err(Failure::NotLeader),
         };
@@ -201,12 +201,7 @@ impl Node {
     ///
     /// A removed leader takes no new request. openraft would accept writes until its next tick, then step down and
     /// never learn whether they were committed.
-    pub(super) async fn while_leader(
-        &self,
-        request: &Request,
-        deadline: Duration,
-        sent: &Sent,
-    ) -> Result<Reply, Failure> {
+    pub(super) async fn while_leader(&self, request: &Request, sent: &Sent) -> Result<Reply, Failure> {
         if !self.is_member() {
             return Err(Failure::NotLeader);
         }
@@ -218,7 +213,7 @@ impl Node {
         };
         tokio::select! {
             biased;
-            response = self.as_leader(request, deadline, sent) => response,
+            response = self.as_leader(request, sent) => response,
             () = cannot_answer => Err(sent.failure(LEADER_CHANGED.to_owned())),
         }
     }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use prost::Message as _;
 
 use crate::client::{self, Consistency, MemberChange, ReadReply, StoreError, StoreStatus, WatchEnd};
@@ -10,7 +11,7 @@ use crate::consensus::entry::{vote_from_bytes, vote_to_bytes};
 use crate::keyspace::OPS_MAX;
 use crate::txn::RangeReply;
 
-use super::{Failure, Hop, Reply, Request};
+use super::{Failure, Hop, Reply, Request, VoterAnswer};
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct RequestEnvelope {
@@ -18,11 +19,9 @@ pub(super) struct RequestEnvelope {
     timeout_ms: u64,
     #[prost(enumeration = "HopNumber", tag = "2")]
     hop: i32,
-    #[prost(oneof = "RequestKind", tags = "3, 4, 5, 6, 7, 8, 9")]
+    #[prost(oneof = "RequestKind", tags = "3, 4, 5, 6, 7, 8, 9, 12, 13")]
     kind: Option<RequestKind>,
-    /// Releases up to 0.3.0 ignore this and the next field, which only save work.
-    #[prost(bool, tag = "10")]
-    is_deferred: bool,
+    /// Releases up to 0.3.0 ignore this field, which only saves work. Releases up to 0.6.0 send a field 10.
     #[prost(message, optional, tag = "11")]
     follower: Option<Follower>,
 }
@@ -58,6 +57,26 @@ enum RequestKind {
     Change(Change),
     #[prost(message, tag = "9")]
     Join(Join),
+    #[prost(message, tag = "12")]
+    Extend(Extend),
+    #[prost(message, tag = "13")]
+    ExtensionAge(ExtensionAge),
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct Extend {
+    #[prost(bytes = "bytes", tag = "1")]
+    key: Bytes,
+    #[prost(int64, tag = "2")]
+    lease: i64,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct ExtensionAge {
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    keys: Vec<Bytes>,
+    #[prost(uint64, tag = "2")]
+    enough_ms: u64,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -99,7 +118,7 @@ struct Join {
 /// Field 32 is [`super::NodeList`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct Response {
-    #[prost(oneof = "ResponseKind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
+    #[prost(oneof = "ResponseKind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12")]
     result: Option<ResponseKind>,
 }
 
@@ -125,6 +144,10 @@ enum ResponseKind {
     Status(StoreStatus),
     #[prost(string, tag = "10")]
     Message(String),
+    #[prost(uint64, tag = "11")]
+    AgeMs(u64),
+    #[prost(message, tag = "12")]
+    Voter(VoterAnswer),
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -184,7 +207,11 @@ struct Changes {
 impl From<&super::RequestEnvelope> for RequestEnvelope {
     fn from(envelope: &super::RequestEnvelope) -> Self {
         let kind = match &envelope.request {
-            Request::Submit(command) | Request::Defer(command) => RequestKind::Submit(codec::encode_command(command)),
+            Request::Submit(command) => RequestKind::Submit(codec::encode_command(command)),
+            Request::Extend { key, lease } => RequestKind::Extend(Extend { key: key.clone(), lease: *lease }),
+            Request::ExtensionAge { keys, enough } => {
+                RequestKind::ExtensionAge(ExtensionAge { keys: keys.clone(), enough_ms: millis(*enough) })
+            }
             Request::Read { ranges, consistency } => RequestKind::Read(Read {
                 ranges: ranges.iter().map(codec::encode_range).collect(),
                 at_least: match consistency {
@@ -198,15 +225,13 @@ impl From<&super::RequestEnvelope> for RequestEnvelope {
             Request::Change(change) => RequestKind::Change(change.into()),
             Request::Join { node, address } => RequestKind::Join(Join { node: *node, address: address.clone() }),
         };
-        let timeout_ms = u64::try_from(envelope.timeout.as_millis()).unwrap_or(u64::MAX);
         let (hop, follower) = match envelope.hop {
             Hop::First => (HopNumber::First, None),
             Hop::Relayed => (HopNumber::Relayed, None),
             Hop::Last(follower) => (HopNumber::Last, follower),
         };
         let follower = follower.map(|from| Follower { node: from.node, vote: vote_to_bytes(&from.vote).into() });
-        let is_deferred = matches!(envelope.request, Request::Defer(_));
-        Self { timeout_ms, hop: hop.into(), kind: Some(kind), is_deferred, follower }
+        Self { timeout_ms: millis(envelope.timeout), hop: hop.into(), kind: Some(kind), follower }
     }
 }
 
@@ -222,7 +247,10 @@ impl TryFrom<RequestEnvelope> for super::RequestEnvelope {
             HopNumber::Last => Hop::Last(envelope.follower.as_ref().map(follower).transpose()?),
         };
         let request = match envelope.kind.ok_or_else(unknown)? {
-            RequestKind::Submit(command) if envelope.is_deferred => Request::Defer(codec::decode_command(&command)?),
+            RequestKind::Extend(Extend { key, lease }) => Request::Extend { key, lease },
+            RequestKind::ExtensionAge(ExtensionAge { keys, enough_ms }) => {
+                Request::ExtensionAge { keys, enough: Duration::from_millis(enough_ms) }
+            }
             RequestKind::Submit(command) => Request::Submit(codec::decode_command(&command)?),
             RequestKind::Read(read) if read.ranges.len() > OPS_MAX => {
                 return Err(CodecError::Invalid(format!("a read of {} ranges; at most {OPS_MAX}", read.ranges.len())));
@@ -278,6 +306,8 @@ impl From<&Result<Reply, Failure>> for Response {
             Ok(Reply::Leases(ids)) => ResponseKind::Leases(Leases { ids: ids.clone() }),
             Ok(Reply::Status(status)) => ResponseKind::Status(status.clone()),
             Ok(Reply::Message(text)) => ResponseKind::Message(text.clone()),
+            Ok(Reply::Age(age)) => ResponseKind::AgeMs(millis(*age)),
+            Ok(Reply::Voter(answer)) => ResponseKind::Voter(*answer),
             Err(Failure::Indeterminate(reason)) => ResponseKind::Indeterminate(reason.clone()),
             Err(Failure::Store(StoreError::Unreachable(reason))) => ResponseKind::Unreachable(reason.to_string()),
             Err(Failure::Store(StoreError::Refused(reason))) => ResponseKind::Refused(reason.to_string()),
@@ -300,6 +330,8 @@ impl TryFrom<Response> for Result<Reply, Failure> {
             ResponseKind::Leases(leases) => Ok(Reply::Leases(leases.ids)),
             ResponseKind::Status(status) => Ok(Reply::Status(status)),
             ResponseKind::Message(text) => Ok(Reply::Message(text)),
+            ResponseKind::AgeMs(age) => Ok(Reply::Age(Duration::from_millis(age))),
+            ResponseKind::Voter(answer) => Ok(Reply::Voter(answer)),
             ResponseKind::Indeterminate(reason) => Err(Failure::Indeterminate(reason)),
             ResponseKind::Unreachable(reason) => Err(Failure::Store(StoreError::Unreachable(reason.into()))),
             ResponseKind::Refused(reason) => Err(Failure::Store(StoreError::Refused(reason.into()))),
@@ -361,6 +393,10 @@ impl TryFrom<WatchMessage> for super::WatchMessage {
             WatchEvent::Lost(reason) => Self::End(WatchEnd::Lost(reason)),
         })
     }
+}
+
+pub(super) fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
 fn unknown() -> CodecError {

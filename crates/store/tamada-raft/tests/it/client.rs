@@ -198,29 +198,6 @@ async fn two_of_five_report_lost_quorum_even_with_the_leader() {
     }
 }
 
-#[tokio::test]
-async fn deferred_renewals_are_committed_also_without_another_write() {
-    let voters = Voters::new(3).await;
-    let ttl = Duration::from_secs(300);
-    let grants = (1..=3).map(|id| Op::Grant { id, ttl }).collect();
-    done(&voters.client(0), Txn { then: grants, ..Txn::default() }).await;
-    let granted = Instant::now();
-    for (index, id) in (0..3).zip(1..) {
-        let client = voters.client(index);
-        loop {
-            let unrenewed = ttl - granted.elapsed() + Duration::from_millis(500);
-            if client.lease(id, TIMEOUT).await.expect("an answer").expect("it lives").left > unrenewed {
-                break;
-            }
-            assert!(granted.elapsed() < TIMEOUT, "the renewals of node {index} do not arrive");
-            client.defer_renewal(id, Duration::ZERO);
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-        assert!(!client.defer_renewal(id, ttl), "too little time is left");
-        assert!(!client.defer_renewal(9, Duration::ZERO), "there is no such lease");
-    }
-}
-
 /// The leader has not noticed its loss yet, and the follower sends its vote along.
 #[tokio::test]
 async fn the_leader_and_one_of_five_confirm_no_read() {

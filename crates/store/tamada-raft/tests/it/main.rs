@@ -4,6 +4,7 @@
 mod client;
 mod divergence;
 mod durability;
+mod extensions;
 mod growth;
 mod members;
 mod moves;

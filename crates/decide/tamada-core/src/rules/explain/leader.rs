@@ -3,6 +3,7 @@
 use tamada_model::{Code, Diagnosis, FailoverKind, MemberName, SynchronousMode};
 
 use crate::types::decision::Reason;
+use crate::types::lease::LeaseState;
 use crate::types::view::View;
 
 use super::{Text, failover_to, race, resume, why};
@@ -68,6 +69,10 @@ pub(super) fn explain(reason: &Reason, view: &View<'_>) -> Option<Text> {
                 .hint(hint + &anyway.unwrap_or_default())
         }
         Reason::DcsUnreachable { reason } => why(reason).hint(check_dcs()),
+        Reason::DcsUnreachableLeaseValid { reason, .. } if is_extended(view) => {
+            why(format!("{reason}; this primary goes on, because the voters extend its lease from memory"))
+                .hint("check the voters' disks; until they are back, there is no failover and no change of the synchronous standby")
+        }
         Reason::DcsUnreachableLeaseValid { reason, timeout } => {
             why(format!("{reason}; this primary is demoted in {timeout:.1?} unless it can renew the leader lock"))
                 .hint(check_dcs())
@@ -115,4 +120,11 @@ fn requested_demotion(kind: FailoverKind, to: Option<&MemberName>) -> String {
         Some(to) => format!("a {what} to {to} was requested"),
         None => format!("a {what} to any eligible member was requested"),
     }
+}
+
+/// Whether the lease rests on a recent extension.
+fn is_extended(view: &View<'_>) -> bool {
+    view.state
+        .lease
+        .is_some_and(|lease| lease.written_at < lease.requested_at && lease.state(view.now.mono) == LeaseState::Held)
 }

@@ -4,7 +4,7 @@ use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
 use openraft::{CommittedLeaderId, EntryPayload, LogId, RaftLogReader, Vote};
 
 use super::super::{Batch, Entry, open};
-use super::cluster::{Cluster, put};
+use super::cluster::put;
 use crate::disk::Disk;
 use crate::disk::testing::Scratch;
 
@@ -81,20 +81,4 @@ async fn the_log_is_not_purged_on_disk_before_the_snapshot_is_there() {
     let (mut log, _) = open(&disk).unwrap();
     assert_eq!(log.try_get_log_entries(..).await.unwrap().len(), 4);
     disk.close().await;
-}
-
-#[tokio::test]
-async fn a_deferred_command_shares_the_next_entry() {
-    let mut cluster = Cluster::of(1).await;
-    cluster.put("a", "1").await;
-    let node = cluster.node(0);
-    let index = || node.machine.applied().borrow().index.unwrap();
-    let before = index();
-    let later = async {
-        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
-        node.put("c", "3").await;
-    };
-    tokio::join!(node.proposer.propose_within(std::time::Duration::from_millis(600), put("b", "2")), later).0.unwrap();
-    assert_eq!((index(), node.local_value("b")), (before + 1, Some("2".into())));
-    cluster.stop_all().await;
 }
