@@ -92,6 +92,7 @@ impl HostSampler {
                 set_aside: set_aside(&config.postgres.data_dir),
                 replaced_in_agent: tamada_os::replaced::files(std::process::id()),
                 replaced_in_postgres: postmaster.map(tamada_os::replaced::files).unwrap_or_default(),
+                missing_protections: missing_protections(),
                 archive_backlog,
             };
             self.read(&self.diagnostics_thread, host).await
@@ -147,6 +148,16 @@ fn certificates(config: &CheckedConfig, postgres_files: Vec<(String, PathBuf)>) 
 }
 
 /// Opening the device would start its timer, so only the permission is checked.
+fn missing_protections() -> Vec<String> {
+    let Some(has) = tamada_os::protection::of_agent() else { return Vec::new() };
+    let lines = [
+        (has.has_priority, "LimitRTPRIO=2"),
+        (has.has_locked_memory, "LimitMEMLOCK=infinity"),
+        (has.is_last_to_be_killed, "OOMScoreAdjust=-900"),
+    ];
+    lines.into_iter().filter(|(has, _)| !has).map(|(_, line)| line.to_owned()).collect()
+}
+
 fn watchdog(config: &WatchdogConfig) -> Option<Watchdog> {
     (config.mode != WatchdogMode::Off).then(|| Watchdog {
         device: config.device.display().to_string(),

@@ -78,6 +78,7 @@ pub fn run(path: Option<PathBuf>, name: &str) -> ExitCode {
     if !configuration.checked().vip.addresses.is_empty() {
         vip::withhold_capabilities();
     }
+    tamada_os::protection::protect_agent();
     let mut log = configuration.checked().log.clone();
     // Root is refused later. Until then it opens no log file, because `postgres` may have put a link there.
     log.dir.take_if(|_| rustix::process::geteuid().is_root());
@@ -189,6 +190,7 @@ fn assemble(
     let restores = backups::restore::start(&executor.postgres, configuration.layers());
     roster::start(&context);
     context.spawn(subnets);
+    context.spawn(tamada_services::log_rotation::LogRotation(executor.postgres.clone()));
     claim::start(&context);
     upgrade::start(&context);
     let (events, requests) = (event_inbox, request_inbox);

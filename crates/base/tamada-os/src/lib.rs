@@ -6,6 +6,7 @@ pub mod file;
 pub mod hidden_input;
 pub mod host;
 pub mod privilege;
+pub mod protection;
 pub mod replaced;
 pub mod secrets_directory;
 

@@ -86,9 +86,10 @@ pub fn shell_in(directory: &Path, line: &str) -> Command {
     shell
 }
 
-/// Keeps the agent's passwords and its raised limit on open files from the program.
+/// Keeps the agent's passwords, its protection and its raised limit on open files from the program.
 pub fn isolate(command: &mut Command) -> &mut Command {
     file_limit::restore_in(command.as_std_mut());
+    tamada_os::protection::withhold_from(command.as_std_mut());
     secrets::hide_from(command)
 }
 

@@ -255,6 +255,7 @@ codes! {
     HbaOverridden "hba-overridden" doctor(Lasting),
     ClockSkew "clock-skew" doctor(Lasting),
     GuardFailed "guard-failed" doctor(Lasting),
+    AgentUnprotected "agent-unprotected" doctor(Note),
     NoFencing "no-fencing" doctor(Lasting),
     WatchdogUnusable "watchdog-unusable" doctor(Lasting),
     TimingAdjusted "timing-adjusted" doctor(Lasting),

@@ -245,6 +245,9 @@ pub struct Host {
     pub replaced_in_agent: BTreeSet<String>,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub replaced_in_postgres: BTreeSet<String>,
+    /// The lines that a systemd unit needs to give the agent the protections that it lacks.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing_protections: Vec<String>,
     #[serde(with = "or_error")]
     pub archive_backlog: Result<ArchiveBacklog, String>,
 }

@@ -18,6 +18,7 @@ use std::process::ExitCode;
 use rustix::mm::{MlockAllFlags, mlockall};
 use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
 use rustix::time::{TimerfdClockId, TimerfdFlags, timerfd_create};
+use tamada_os::protection::{self, Priority};
 
 use super::fencer::{AgentProcess, Fencer};
 use super::postgres_processes::PostgresProcesses;
@@ -144,22 +145,19 @@ fn lock_memory() -> &'static str {
     }
 }
 
+/// Above the agent, so that an agent that spins does not delay the fence.
 fn raise_priority() -> &'static str {
-    let first = libc::sched_param { sched_priority: 1 };
-    // SAFETY: the kernel only reads the structure; pid 0 is this process.
-    if unsafe { libc::sched_setscheduler(0, libc::SCHED_RR, &first) } == 0 {
-        return "it has real-time priority";
-    }
-    match rustix::process::setpriority_process(None, -20) {
-        Ok(()) => "it has nice value -20",
-        Err(_) => "it has normal priority",
+    match protection::raise_priority(2) {
+        Priority::RealTime => "it has real-time priority",
+        Priority::Nice => "it has nice value -20",
+        Priority::Normal => "it has normal priority",
     }
 }
 
 fn disable_oom_killer() -> &'static str {
-    match std::fs::write("/proc/self/oom_score_adj", "-1000") {
-        Ok(()) => "it is protected from the OOM killer",
-        Err(_) => "it is not protected from the OOM killer",
+    match std::fs::write(protection::OOM_SCORE_FILE, "-1000").is_ok() || protection::is_last_to_be_killed() {
+        true => "it is protected from the OOM killer",
+        false => "it is not protected from the OOM killer",
     }
 }
 

@@ -20,6 +20,7 @@ use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
+use tamada_os::protection;
 use tamada_process::{file_limit, foreign_variables};
 
 /// The postmaster's command line.
@@ -47,6 +48,11 @@ pub(crate) fn launch(launch: &Launch) -> io::Result<i32> {
         command.env_remove(foreign_variables::LOCK_PATH);
     }
     file_limit::restore_in(&mut command);
+    protection::withhold_limits_from(&mut command);
+    // As under the units of PostgreSQL's packages, the postmaster keeps the OOM score, and resets it for its children.
+    if protection::is_last_to_be_killed() {
+        command.env("PG_OOM_ADJUST_FILE", protection::OOM_SCORE_FILE);
+    }
     let fd = writer.as_raw_fd();
     // SAFETY: the closure runs between fork and exec and makes only async-signal-safe system calls on its own stack.
     unsafe { command.pre_exec(move || detach(fd)) };

@@ -95,7 +95,10 @@ pub(super) fn start(
         bytes: 0,
         waiting: Vec::new(),
     };
-    thread::Builder::new().name("store-writer".to_owned()).spawn(move || writer.run(&jobs))?;
+    thread::Builder::new().name("store-writer".to_owned()).spawn(move || {
+        tamada_os::protection::share_priority();
+        writer.run(&jobs)
+    })?;
     Ok(Queue { jobs: queue, postponed: Mutex::default() })
 }
 

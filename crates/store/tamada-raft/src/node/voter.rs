@@ -166,6 +166,7 @@ enum End {
 
 impl StoreThread {
     fn run(mut self) {
+        tamada_os::protection::share_priority();
         let failure = loop {
             match self.run_node() {
                 Ok(End::Stopped | End::Failed(_)) => return,

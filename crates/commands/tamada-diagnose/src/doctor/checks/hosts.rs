@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tamada_model::{GuardStatus, WalBytes, Wall, rough_duration};
 use tamada_net::Cause;
-use tamada_wire::diagnostics::{Certificate, Server, SetAside};
+use tamada_wire::diagnostics::{Certificate, Host, Server, SetAside};
 use tamada_wire::time::ZonedTime;
 
 use super::{Input, Unread, elapsed, host};
@@ -43,8 +43,13 @@ pub fn clocks(input: &Input<'_>, findings: &mut Findings) -> String {
 
 pub fn fencing(input: &Input<'_>, findings: &mut Findings) -> String {
     let mut without_watchdog = Vec::new();
-    let members = input.each(findings, |member| Ok((member.facts.guard.as_deref(), &host(member)?.watchdog)));
-    for (name, (guard, watchdog)) in members {
+    let members = input.each(findings, |member| Ok((member.facts.guard.as_deref(), host(member)?)));
+    for (name, (guard, Host { watchdog, missing_protections, .. })) in members {
+        if !missing_protections.is_empty() {
+            let message = format!("the agent of {name} competes with PostgreSQL: under overload its lease can run out");
+            let hint = format!("give its systemd unit {}, and restart it", missing_protections.join(", "));
+            findings.add(Severity::Note, Code::AgentUnprotected, message).on(name).hint(hint);
+        }
         let has_watchdog = watchdog.as_ref().is_some_and(|watchdog| watchdog.problem.is_none());
         if guard == Some(GuardStatus::Failed.text()) {
             let message = format!("the guard of {name} could not be started");

@@ -84,6 +84,7 @@ fn member(name: &str) -> MemberFacts {
             watchdog: None,
             methods_without_program: Vec::new(),
             has_waldump: Some(true),
+            missing_protections: Vec::new(),
             debian_clusters: Vec::new(),
             set_aside: Vec::new(),
             archive_backlog: Ok(ArchiveBacklog { files: 0, oldest_at: None }),
@@ -402,6 +403,10 @@ fn members_that_are_missing_cut_off_or_not_streaming_are_found() {
     let unlocked = findings(|case| case.cluster().keys.leader = None);
     assert_eq!(unlocked, ["critical no-leader", "critical other-primary", "unknown not-checked"]);
     assert_eq!(findings(|case| case.diagnosed(1).facts.guard = Some("failed".to_owned())), ["warning guard-failed"]);
+    let unprotected = |case: &mut Case| {
+        case.diagnosed(1).host.as_mut().unwrap().missing_protections = vec!["LimitRTPRIO=2".to_owned()];
+    };
+    assert_eq!(findings(unprotected), ["note agent-unprotected"]);
     let mut case = Case::healthy();
     case.diagnosed(1).facts.peers[2].postgres_error = Some("refused".to_owned());
     assert_eq!(case.message("network"), "b cannot reach PostgreSQL of c: refused");

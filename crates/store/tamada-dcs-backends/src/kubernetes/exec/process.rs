@@ -82,6 +82,7 @@ fn spawn(config: &ExecConfig, caller: Caller) -> Result<Child, ExecError> {
     if !is_attended {
         command.process_group(0);
     }
+    tamada_os::protection::withhold_from(command.as_std_mut());
     command.spawn().map_err(|error| match error.kind() {
         ErrorKind::NotFound if exists(config) => ExecError::NoInterpreter,
         ErrorKind::NotFound => {
