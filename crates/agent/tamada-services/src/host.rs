@@ -147,17 +147,17 @@ fn certificates(config: &CheckedConfig, postgres_files: Vec<(String, PathBuf)>) 
     certificates
 }
 
-/// Opening the device would start its timer, so only the permission is checked.
 fn missing_protections() -> Vec<String> {
     let Some(has) = tamada_os::protection::of_agent() else { return Vec::new() };
     let lines = [
-        (has.has_priority, "LimitRTPRIO=2"),
+        (has.has_priority, "LimitRTPRIO=2, LimitNICE=-20"),
         (has.has_locked_memory, "LimitMEMLOCK=infinity"),
         (has.is_last_to_be_killed, "OOMScoreAdjust=-900"),
     ];
     lines.into_iter().filter(|(has, _)| !has).map(|(_, line)| line.to_owned()).collect()
 }
 
+/// Opening the device would start its timer, so only the permission is checked.
 fn watchdog(config: &WatchdogConfig) -> Option<Watchdog> {
     (config.mode != WatchdogMode::Off).then(|| Watchdog {
         device: config.device.display().to_string(),

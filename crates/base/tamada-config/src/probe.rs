@@ -133,6 +133,7 @@ pub fn postgres_version(postgres: &Path) -> Option<PgVersion> {
 
 /// The command's standard output; `None` if it fails to start or times out.
 fn output_with_timeout(command: &mut Command) -> Option<String> {
+    tamada_os::protection::withhold_from(command);
     let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().ok()?;
     let mut stdout = child.stdout.take()?;
     let (done, output) = mpsc::channel();

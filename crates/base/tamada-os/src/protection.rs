@@ -121,7 +121,7 @@ pub fn withhold_from(command: &mut Command) {
 
 /// Like [`withhold_from`], but leaves the OOM score to the program.
 pub fn withhold_limits_from(command: &mut Command) {
-    if !of_agent().is_some_and(|it| it.has_priority) {
+    if of_agent().is_none() {
         return;
     }
     let (none, tasks) = (Rlimit { current: Some(0), maximum: Some(0) }, getrlimit(Resource::Nproc));

@@ -98,7 +98,7 @@ pub async fn output(mut command: Command, timeout: Duration) -> Result<Output, C
     isolate(&mut command).stdout(Stdio::piped()).stderr(Stdio::piped());
     let name = name(&command);
     let run = async {
-        let (child, group) = ProcessGroup::spawn(&mut command)?;
+        let (child, group) = ProcessGroup::spawn(command).await?;
         child.wait_with_output().await.inspect(|_| group.release())
     };
     match tokio::time::timeout(timeout, run).await {
@@ -128,7 +128,7 @@ pub async fn run_reporting_group(
     cancel: &impl Interrupt,
     started: impl FnOnce(i32),
 ) -> Result<i32, ChildError> {
-    let (mut child, group, tool) = spawn(command, cancel, started)?;
+    let (mut child, group, tool) = spawn(command, cancel, started).await?;
     wait(&mut child, group, tool, cancel).await
 }
 
@@ -149,7 +149,7 @@ pub async fn run_filtering(
     keeps: impl Fn(&[u8]) -> bool,
 ) -> Result<Output, ChildError> {
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
-    let (mut child, group, tool) = spawn(command, cancel, started)?;
+    let (mut child, group, tool) = spawn(command, cancel, started).await?;
     let (mut stdout, mut stderr) = (Vec::new(), Vec::new());
     let (out, err) = (child.stdout.take(), child.stderr.take());
     let reading = async { tokio::join!(read(out, &mut stdout, |_| true), read(err, &mut stderr, keeps)) };
@@ -178,7 +178,7 @@ pub(crate) async fn with_pipes<T>(ended: impl Future<Output = T>, pipes: impl Fu
 }
 
 /// Also returns the program's name.
-fn spawn(
+async fn spawn(
     mut command: Command,
     cancel: &impl Interrupt,
     started: impl FnOnce(i32),
@@ -187,7 +187,8 @@ fn spawn(
         return Err(ChildError::Cancelled);
     }
     let tool = name(&command);
-    let spawned = ProcessGroup::spawn(isolate(&mut command));
+    isolate(&mut command);
+    let spawned = ProcessGroup::spawn(command).await;
     let (child, group) = spawned.map_err(|source| ChildError::NotRun { tool: tool.clone(), source })?;
     started(group.id);
     Ok((child, group, tool))

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::process::{Child, Command};
 
-use crate::table;
+use crate::{spawner, table};
 
 const EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const KILL_GROUP_AT_EOF: &str = "trap '' HUP INT TERM; read line; kill -s KILL 0";
@@ -21,7 +21,12 @@ pub struct ProcessGroup {
 }
 
 impl ProcessGroup {
-    pub fn spawn(command: &mut Command) -> io::Result<(Child, Self)> {
+    pub async fn spawn(mut command: Command) -> io::Result<(Child, Self)> {
+        spawner::run(move || Self::spawn_here(&mut command)).await
+    }
+
+    /// Blocks. The program is killed when the calling thread ends.
+    pub(crate) fn spawn_here(command: &mut Command) -> io::Result<(Child, Self)> {
         // SAFETY: prctl between fork and exec is a plain system call.
         unsafe {
             command.pre_exec(|| {

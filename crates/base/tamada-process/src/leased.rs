@@ -42,7 +42,8 @@ pub async fn run<L>(
 ) -> io::Result<Output> {
     let mut command = Command::new("/proc/self/exe");
     child::isolate(&mut command).arg0("tamada").args([COMMAND, line]).envs(variables).process_group(0);
-    let mut supervisor = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut supervisor = crate::spawner::run(move || command.spawn()).await?;
     let mut input = supervisor.stdin.take().ok_or(io::ErrorKind::BrokenPipe)?;
     let (out, err) = (supervisor.stdout.take(), supervisor.stderr.take());
     let extending = async move {
@@ -107,7 +108,7 @@ async fn run_until_deadline(arguments: Vec<OsString>) -> io::Result<u8> {
     // A process that leaves the group, as under `timeout` or `setsid`, thus remains a descendant.
     set_child_subreaper(Some(getpid()))?;
     let (mut shell, group) =
-        ProcessGroup::spawn(Command::new("/bin/sh").arg("-c").args(arguments).stdin(Stdio::null()))?;
+        ProcessGroup::spawn_here(Command::new("/bin/sh").arg("-c").args(arguments).stdin(Stdio::null()))?;
     let expired = async {
         loop {
             let left = clock::mono().until(*deadline.borrow_and_update());

@@ -19,6 +19,7 @@ pub mod runner;
 mod secrets;
 pub mod shell;
 pub mod shell_words;
+pub mod spawner;
 pub mod systemd;
 pub mod table;
 pub mod watched;

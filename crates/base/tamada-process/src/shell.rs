@@ -32,8 +32,8 @@ pub async fn run_shell(
 ) -> Result<(), ShellError> {
     let mut shell = Command::new("/bin/sh");
     child::isolate(&mut shell).args(["-c", line]).envs(environment).kill_on_drop(true);
-    let (mut shell, group) =
-        ProcessGroup::spawn(shell.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()))?;
+    shell.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
+    let (mut shell, group) = ProcessGroup::spawn(shell).await?;
     let (pipes, mut stderr) = (shell.stdin.take().zip(shell.stderr.take()), Vec::new());
     let piping = async {
         let Some((mut stdin, mut errors)) = pipes else { return };

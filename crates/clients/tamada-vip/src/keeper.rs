@@ -78,7 +78,10 @@ impl AddressKeeper {
         let (announcer, entries) = (Announcer::default(), Vec::new());
         let worker = Worker { netlink, announcer, entries, attempted: attempted_sender, status: status_sender };
         let thread = std::thread::Builder::new().name("vip".into()).stack_size(512 * 1024);
-        thread.spawn(move || runtime.block_on(worker.run(requests, changes)))?;
+        thread.spawn(move || {
+            tamada_os::protection::share_priority();
+            runtime.block_on(worker.run(requests, changes))
+        })?;
         Ok(Self { request, attempted, status })
     }
 

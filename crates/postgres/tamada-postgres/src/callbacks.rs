@@ -137,7 +137,7 @@ impl Queue {
                 if let Some((child, old)) = running.take() {
                     kill(child, &old).await;
                 }
-                running = start(argv);
+                running = start(argv).await;
             }
             let Some((child, _)) = &mut running else {
                 if self.stop_if_idle() {
@@ -168,9 +168,11 @@ impl Queue {
     }
 }
 
-fn start(argv: Vec<String>) -> Option<(Child, Vec<String>)> {
+async fn start(argv: Vec<String>) -> Option<(Child, Vec<String>)> {
     let (program, rest) = argv.split_first()?;
-    match child::isolate(&mut Command::new(program)).args(rest).stdin(Stdio::null()).spawn() {
+    let mut command = Command::new(program);
+    child::isolate(&mut command).args(rest).stdin(Stdio::null());
+    match tamada_process::spawner::run(move || command.spawn()).await {
         Ok(child) => Some((child, argv)),
         Err(error) => {
             tracing::error!("Failed to execute {argv:?}: {error}");

@@ -152,6 +152,7 @@ impl Watchdog {
         // Ends with the last handle. It is not restarted after a panic, when the state of the device is unknown.
         let thread = std::thread::Builder::new().name("watchdog".into()).stack_size(256 * 1024);
         thread.spawn(move || {
+            tamada_os::protection::share_priority();
             runner.run_once("watchdog", || worker.run(&inbox));
             worker.report_end(&inbox);
         })?;

@@ -61,7 +61,7 @@ impl RestoredCopy {
         self.own
             .files(move |config| files::remove(&socket_lock).and(files::remove(&pid_file::path(&config.data_dir))))
             .await?;
-        let (server, requests, replies) = Server::spawn(&self.own)?;
+        let (server, requests, replies) = Server::spawn(&self.own).await?;
         let (mut log, mut filter) = (server.log.clone(), WalFilter::default());
         let recovery = async {
             tokio::select! {
@@ -94,12 +94,12 @@ impl RestoredCopy {
 }
 
 impl Server {
-    fn spawn(own: &Postgres) -> Result<(Self, ChildStdout, ChildStdin), PgError> {
+    async fn spawn(own: &Postgres) -> Result<(Self, ChildStdout, ChildStdin), PgError> {
         let mut command = child::command(&own.tools().path(Tool::Postgres));
         command.arg("-D").arg(own.data_dir()).args(recovery_log::SERVER_OPTIONS).env_remove("PG_OOM_ADJUST_FILE");
         launch::environment(command.as_std_mut(), None);
         child::isolate(&mut command).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let spawned = ProcessGroup::spawn(&mut command);
+        let spawned = ProcessGroup::spawn(command).await;
         let (mut child, group) = spawned.map_err(|source| PgError::NotRun { tool: "postgres".to_owned(), source })?;
         // When memory runs out, the kernel should kill the copy first. Some containers forbid the change.
         let _ = fs::write(format!("/proc/{}/oom_score_adj", group.id), "1000");

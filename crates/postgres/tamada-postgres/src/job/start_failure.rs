@@ -52,6 +52,7 @@ impl CapturedOutput {
         if let Some(file) = log_file {
             shell.stderr(file.try_clone()?);
         }
+        tamada_os::protection::withhold_from(shell.as_std_mut());
         shell.args(["-c", script]).current_dir("/").process_group(0).stdin(reader).stdout(self.writer()?).spawn()?;
         Ok(std::os::fd::OwnedFd::from(writer).into())
     }
