@@ -258,7 +258,11 @@ impl Client {
     }
 
     async fn age(&self, request: Request, timeout: Duration) -> Result<Duration, StoreError> {
-        match self.request(request, timeout).await {
+        let response = match self.running_node().filter(LocalNode::knows_voters) {
+            Some(node) => node.request(request, timeout).await,
+            None => self.remote.request(request, timeout).await,
+        };
+        match response {
             Ok(Reply::Age(age)) => Ok(age),
             other => Err(StoreError::from_response(other)),
         }

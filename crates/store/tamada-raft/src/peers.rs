@@ -82,7 +82,14 @@ impl Peers {
     /// Connections that any store accepts, because they carry no cluster ID.
     pub fn of_client(security: Security) -> Self {
         let software = concat!("tamada ", env!("CARGO_PKG_VERSION")).to_owned();
-        let client = Identity { role: Role::Client, cluster: None, node: 0, address: String::new(), software };
+        let client = Identity {
+            role: Role::Client,
+            cluster: None,
+            node: 0,
+            address: String::new(),
+            software,
+            knows_extensions: false,
+        };
         Self::new(security, Arc::new(move || client.clone()))
     }
 

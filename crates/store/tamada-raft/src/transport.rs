@@ -87,6 +87,8 @@ pub struct Identity {
     pub address: String,
     /// The name and version of the program.
     pub software: String,
+    /// The node confirms extensions, and asks for them before a lease expires. Releases up to 0.6.0 do neither.
+    pub knows_extensions: bool,
 }
 
 /// The credentials for peer connections.

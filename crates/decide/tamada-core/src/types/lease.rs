@@ -37,6 +37,8 @@ pub struct HeldLease {
     pub requested_at: Mono,
     /// When the last write of the lock was requested. That is earlier than `requested_at` after an extension.
     pub written_at: Mono,
+    /// The TTL of that write. `ttl` may have been shortened since.
+    pub written_ttl: Duration,
     pub ttl: Duration,
     pub by: Grantor,
     /// How long the response took.
@@ -79,7 +81,7 @@ pub enum LeaseState {
 impl HeldLease {
     pub fn from_dcs(requested_at: Mono, ttl: Duration) -> Self {
         let (written_at, by, latency) = (requested_at, Grantor::Dcs, Duration::ZERO);
-        Self { requested_at, written_at, ttl, by, latency, resumed_at: None, may_stop_late: false }
+        Self { requested_at, written_at, written_ttl: ttl, ttl, by, latency, resumed_at: None, may_stop_late: false }
     }
 
     pub fn ends_at(&self) -> Mono {

@@ -32,7 +32,14 @@ pub fn nothing_stored() -> Stored {
 }
 
 pub fn identity() -> Identity {
-    Identity { role: Role::Voter, cluster: Some(4711), node: 1, address: "a:2222".into(), software: "tamada".into() }
+    Identity {
+        role: Role::Voter,
+        cluster: Some(4711),
+        node: 1,
+        address: "a:2222".into(),
+        software: "tamada".into(),
+        knows_extensions: true,
+    }
 }
 
 pub fn position(index: u64) -> LogId<u64> {

@@ -499,7 +499,8 @@ impl Ticker {
     }
 }
 
-/// During joint consensus, a majority of both the old and the new voters is required.
+/// During joint consensus, a majority of both the old and the new voters is required. A node that has not joined yet
+/// knows no voters, and so no majority.
 pub(crate) fn is_majority(joint_config: &[BTreeSet<u64>], nodes: &BTreeSet<u64>) -> bool {
-    joint_config.iter().all(|voters| voters.intersection(nodes).count() * 2 > voters.len())
+    !joint_config.is_empty() && joint_config.iter().all(|voters| voters.intersection(nodes).count() * 2 > voters.len())
 }

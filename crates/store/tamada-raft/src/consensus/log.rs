@@ -36,7 +36,7 @@ const CACHE_BYTES: usize = 2 * 1024 * 1024;
 /// The size limit of one AppendEntries request. A larger entry is sent alone.
 const MAX_PAYLOAD_BYTES: usize = 1024 * 1024;
 
-/// Commits that are further apart than this are an idle store's renewals.
+/// Commits that are further apart than this are an idle store's written renewals.
 const IDLE_PAUSE: Duration = Duration::from_millis(500);
 /// An idle store saves its commit index only after so many entries, because that takes a ninth of what it writes. After a
 /// restart, the Raft leader supplies the rest.

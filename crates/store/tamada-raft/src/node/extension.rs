@@ -28,6 +28,10 @@ const FURTHER_ANSWERS: Duration = Duration::from_millis(100);
 const NO_MAJORITY: &str = "no majority of the DCS's voters has answered from memory";
 
 impl LocalNode {
+    pub fn knows_voters(&self) -> bool {
+        self.node.applied_membership().is_ok()
+    }
+
     pub fn extended_at(&self, key: &[u8]) -> Option<Duration> {
         self.node.machine.extended_at(key)
     }
@@ -37,14 +41,14 @@ impl LocalNode {
 impl Node {
     /// Makes one attempt, because the client's next one is worth more than a repetition of this one.
     pub(super) async fn extend(&self, key: &Bytes, lease: LeaseId, deadline: Duration) -> Result<Reply, Failure> {
-        let membership = &self.machine.membership();
-        if !membership.nodes().all(|(node, _)| self.confirms_extensions(*node)) {
-            return Err(refused("a node of the DCS runs an earlier release".to_owned()));
+        let membership = &self.applied_membership()?;
+        if !membership.voter_ids().all(|voter| voter == self.me || self.knows_extensions(voter) == Some(true)) {
+            return Err(refused("a voter of the DCS runs an earlier release, or has not answered yet".to_owned()));
         }
         let request = &Request::Extend { key: key.clone(), lease };
         let ask =
             |voter| async move { self.ask_voter(voter, request, membership, deadline).await.ok()?.map(|_| voter) };
-        let mut answers: FuturesUnordered<_> = self.voters_to_ask(membership).map(ask).collect();
+        let mut answers: FuturesUnordered<_> = self.other_nodes(membership).map(ask).collect();
         let mut confirmed = BTreeSet::from_iter(self.may_confirm(key, lease).map(|_| self.me));
         while !is_majority(membership.membership().get_joint_config(), &confirmed) {
             confirmed.extend(answers.next().await.ok_or_else(|| refused(NO_MAJORITY.to_owned()))?);
@@ -64,20 +68,22 @@ impl Node {
         enough: Duration,
         deadline: Duration,
     ) -> Result<Duration, Failure> {
-        let (began, membership) = (clock::boottime(), &self.machine.membership());
+        let (began, membership) = (clock::boottime(), &self.applied_membership()?);
         let request = &Request::ExtensionAge { keys: keys.to_vec(), enough };
         let ask = |voter| async move {
             loop {
                 match self.ask_voter(voter, request, membership, deadline).await {
                     Ok(Some(age)) => return Some((voter, age.saturating_sub(clock::boottime() - began))),
                     // An earlier release does not know the request, and has confirmed no extension.
-                    Err(CallError::Refused(_)) if !self.confirms_extensions(voter) => return Some((voter, enough)),
+                    Err(CallError::Refused(_)) if self.knows_extensions(voter) == Some(false) => {
+                        return Some((voter, enough));
+                    }
                     Ok(None) | Err(_) if self.machine.membership() != *membership => return None,
                     Ok(None) | Err(_) => sleep(RETRY_INTERVAL).await,
                 }
             }
         };
-        let mut answers: FuturesUnordered<_> = self.voters_to_ask(membership).map(ask).collect();
+        let mut answers: FuturesUnordered<_> = self.other_nodes(membership).map(ask).collect();
         let mut ages = BTreeMap::from_iter(self.own_age(keys).map(|own| (self.me, own.age())));
         let mut limit = Deadline::after(deadline.saturating_sub(began));
         loop {
@@ -91,8 +97,22 @@ impl Node {
         }
     }
 
-    fn voters_to_ask(&self, membership: &StoredMembership) -> impl Iterator<Item = u64> {
-        membership.voter_ids().filter(|voter| *voter != self.me)
+    /// A node that has not joined leaves the request to another.
+    fn applied_membership(&self) -> Result<StoredMembership, Failure> {
+        let membership = self.machine.membership();
+        if membership.log_id().is_none() { Err(unreachable(self.unavailable_reason())) } else { Ok(membership) }
+    }
+
+    /// By the last handshake with the voter, if there was one.
+    fn knows_extensions(&self, voter: u64) -> Option<bool> {
+        let client = self.peers.of_member(voter, &self.address_of(voter));
+        let _dials_if_needed = client.peer().is_connected();
+        Some(client.peer().peer_identity()?.knows_extensions)
+    }
+
+    /// Learners count for no majority, but their agents date an outage by the last extension.
+    fn other_nodes(&self, membership: &StoredMembership) -> impl Iterator<Item = u64> {
+        membership.nodes().map(|(node, _)| *node).filter(|node| *node != self.me)
     }
 
     /// The age of the voter's extension. `None` if it refuses, or has another membership.

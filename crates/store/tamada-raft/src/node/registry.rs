@@ -25,8 +25,6 @@ const NAMES: &str = "tamada-store/names/";
 const KEY_PREFIXES: &str = "tamada-store/key-prefixes/";
 /// Followed by a node ID. The value is whether it is a witness. Only a node that is or was one has the key.
 const WITNESSES: &str = "tamada-store/witnesses/";
-/// Followed by a node ID. Only a node that confirms extensions, and asks for them before a lease expires, has the key.
-const EXTENSIONS: &str = "tamada-store/extensions/";
 /// Followed by a node ID. The value is the directory in which the node has set its former store aside.
 const SET_ASIDE: &str = "tamada-store/set-aside/";
 /// Followed by a value of `raft.join`. The value is the node ID. The key outlives the node, and keeps it from returning.
@@ -64,10 +62,6 @@ impl Node {
 
     pub(super) fn is_witness(&self, node: u64) -> bool {
         self.stored_text(node_key(WITNESSES, node)).is_some_and(|value| value.parse() == Ok(true))
-    }
-
-    pub(super) fn confirms_extensions(&self, node: u64) -> bool {
-        self.stored_text(node_key(EXTENSIONS, node)).is_some()
     }
 
     pub(super) fn rejoins(&self) -> Vec<Rejoin> {
@@ -129,14 +123,8 @@ impl Node {
         let VoterConfig { name, key_prefix, is_witness, .. } = &self.config;
         let witness = (*is_witness || self.is_witness(self.me)).then(|| is_witness.to_string());
         let set_aside = self.set_aside.as_ref().map(|path| path.display().to_string());
-        let serves_agents = (name.is_some() || *is_witness).then(|| true.to_string());
-        let values = [
-            (NAMES, name.clone()),
-            (KEY_PREFIXES, key_prefix.clone()),
-            (WITNESSES, witness),
-            (EXTENSIONS, serves_agents),
-            (SET_ASIDE, set_aside),
-        ];
+        let values =
+            [(NAMES, name.clone()), (KEY_PREFIXES, key_prefix.clone()), (WITNESSES, witness), (SET_ASIDE, set_aside)];
         values.map(|(table, value)| Some((node_key(table, self.me), value?))).into_iter().flatten()
     }
 

@@ -349,6 +349,7 @@ fn identity_source(disk: &Disk, config: &VoterConfig) -> Arc<dyn Fn() -> Identit
             node: stored.node,
             address: address.clone(),
             software: concat!("tamada ", env!("CARGO_PKG_VERSION")).to_owned(),
+            knows_extensions: true,
         }
     })
 }

@@ -12,17 +12,11 @@ const LOCK: &str = "lock";
 /// Longer than any test takes.
 const LONG: Duration = Duration::from_secs(300);
 
-/// Three voters, of which the first `named` confirm extensions, and a lock under a lease.
-async fn with_lock(named: usize, ttl: Duration) -> Voters {
-    let mut voters = Voters::prepared(3);
-    voters.each.iter_mut().take(named).for_each(|one| one.config.name = Some(one.config.self_addr.clone()));
-    (0..3).for_each(|index| voters.start(index));
+/// Three voters, and a lock under a lease.
+async fn with_lock(ttl: Duration) -> Voters {
+    let voters = Voters::new(3).await;
     for index in 0..3 {
-        let is_ready = |status: &tamada_raft::StoreStatus| {
-            status.members.iter().filter(|member| member.voter).count() == 3
-                && status.members.iter().filter(|member| member.name.is_some()).count() == named
-        };
-        voters.until(index, "all are registered", is_ready).await;
+        voters.until_members(index, &[0, 1, 2], &[]).await;
     }
     let then = vec![Op::Grant { id: LEASE, ttl }, Op::Put(simple(LOCK, "a", LEASE))];
     done(&voters.client(0), Txn { then, ..Txn::default() }).await;
@@ -45,7 +39,7 @@ async fn extend(client: &Client) -> Instant {
 #[tokio::test]
 async fn a_lease_outlives_its_ttl_without_an_entry_and_a_change_of_the_raft_leader() {
     let ttl = Duration::from_secs(4);
-    let mut voters = with_lock(3, ttl).await;
+    let mut voters = with_lock(ttl).await;
     let leader = voters.leader(0).await;
     let client = voters.client((leader + 1) % 3);
     let began = extend(&client).await;
@@ -66,7 +60,7 @@ async fn a_lease_outlives_its_ttl_without_an_entry_and_a_change_of_the_raft_lead
 
 #[tokio::test]
 async fn a_deleted_lock_is_not_extended_and_its_last_extension_is_known() {
-    let voters = with_lock(3, LONG).await;
+    let voters = with_lock(LONG).await;
     let (holder, candidate) = (voters.client(0), voters.client(1));
     let short = Duration::from_secs(2);
     let is_ruled_out = async || candidate.rules_out_extension(LOCK.into(), short, TIMEOUT).await.then_some(());
@@ -82,7 +76,7 @@ async fn a_deleted_lock_is_not_extended_and_its_last_extension_is_known() {
 
 #[tokio::test]
 async fn a_voter_that_restarts_assumes_the_extension_that_it_has_forgotten() {
-    let mut voters = with_lock(3, LONG).await;
+    let mut voters = with_lock(LONG).await;
     let short = Duration::from_secs(2);
     let candidate = voters.client(2);
     let is_ruled_out = async || candidate.rules_out_extension(LOCK.into(), short, TIMEOUT).await.then_some(());
@@ -98,8 +92,9 @@ async fn a_voter_that_restarts_assumes_the_extension_that_it_has_forgotten() {
 
 #[tokio::test]
 async fn a_minority_extends_nothing() {
-    let mut voters = with_lock(3, LONG).await;
+    let mut voters = with_lock(LONG).await;
     let holder = voters.client(0);
+    extend(&holder).await;
     voters.stop(1);
     extend(&holder).await;
     voters.stop(2);
@@ -108,10 +103,31 @@ async fn a_minority_extends_nothing() {
     assert_eq!(holder.extended_at(LOCK.as_bytes()), before, "the attempt delays no expiry");
 }
 
-/// A node without a name does not register, just as one of an earlier release.
+/// It might run an earlier release, and let the lease expire.
 #[tokio::test]
-async fn nothing_is_extended_beside_a_node_that_would_let_the_lease_expire() {
-    let voters = with_lock(2, LONG).await;
+async fn nothing_is_extended_beside_a_voter_that_has_never_answered() {
+    let mut voters = with_lock(LONG).await;
+    voters.stop(2);
+    voters.stop(0);
+    voters.start(0);
+    assert!(value(&voters.client(0), LOCK).await.is_some());
     let refusal = voters.client(0).extend(LOCK.into(), LEASE, TIMEOUT).await.expect_err("a refusal");
     assert!(refusal.to_string().contains("earlier release"), "{refusal}");
+    voters.start(2);
+    extend(&voters.client(0)).await;
+}
+
+#[tokio::test]
+async fn a_node_that_has_not_joined_asks_the_voters() {
+    let mut voters = with_lock(LONG).await;
+    let outsider = voters.newcomer();
+    voters.start(outsider);
+    let client = voters.client(outsider);
+    extend(&client).await;
+    assert!((0..3).filter(|index| voters.client(*index).extended_at(LOCK.as_bytes()).is_some()).count() >= 2);
+
+    (0..3).for_each(|index| voters.stop(index));
+    let timeout = Duration::from_millis(500);
+    assert!(client.extend(LOCK.into(), LEASE, timeout).await.is_err());
+    assert!(!client.rules_out_extension(LOCK.into(), Duration::ZERO, timeout).await);
 }

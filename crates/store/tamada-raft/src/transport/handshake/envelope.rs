@@ -8,6 +8,7 @@
 //!   3 refusal       reason u8
 //!
 //!   identity = role u8 (0 voter, 1 client) │ has cluster u8 │ cluster u64 │ node u64 │ address text │ software text
+//!              │ knows extensions u8
 //!   text     = length u16 │ UTF-8
 //! ```
 //!
@@ -288,6 +289,7 @@ impl Identity {
         bytes.put_u64(self.node);
         put_text(&mut bytes, &self.address);
         put_text(&mut bytes, &self.software);
+        bytes.put_u8(u8::from(self.knows_extensions));
         bytes
     }
 
@@ -305,6 +307,7 @@ impl Identity {
             node: bytes.try_get_u64().ok()?,
             address: text(&mut bytes)?,
             software: text(&mut bytes)?,
+            knows_extensions: bytes.try_get_u8() == Ok(1),
         })
     }
 }
@@ -332,7 +335,21 @@ mod tests {
     use super::*;
 
     fn identity(role: Role, cluster: Option<u64>, address: &str) -> Identity {
-        Identity { role, cluster, node: 42, address: address.to_owned(), software: "tamada 0.1.0".to_owned() }
+        Identity {
+            role,
+            cluster,
+            node: 42,
+            address: address.to_owned(),
+            software: "tamada 0.1.0".to_owned(),
+            knows_extensions: true,
+        }
+    }
+
+    #[test]
+    fn an_identity_of_an_earlier_release_knows_no_extensions() {
+        let new = identity(Role::Voter, None, "node-1:2222");
+        let earlier = Identity::decode(new.encoded().split_last().unwrap().1);
+        assert_eq!(earlier, Some(Identity { knows_extensions: false, ..new }));
     }
 
     #[test]

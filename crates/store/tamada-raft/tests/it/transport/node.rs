@@ -157,7 +157,14 @@ pub fn peer(address: impl ToString, security: &Security) -> Peer {
 }
 
 pub fn identity(role: Role, address: &str) -> Identity {
-    Identity { role, cluster: Some(7), node: 1, address: address.to_owned(), software: "tamada 0.1.0".to_owned() }
+    Identity {
+        role,
+        cluster: Some(7),
+        node: 1,
+        address: address.to_owned(),
+        software: "tamada 0.1.0".to_owned(),
+        knows_extensions: false,
+    }
 }
 
 pub fn open() -> Security {
