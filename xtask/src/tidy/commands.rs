@@ -36,7 +36,8 @@ pub fn check(tree: &Tree) -> Vec<Violation> {
 
 fn spells_command(line: &str) -> bool {
     let is_of_name = |c: char| c.is_alphanumeric() || c == '-';
-    let mut verbs = line.split("tamadactl ").skip(1).filter_map(|rest| rest.split(|c| !is_of_name(c)).next());
+    let rests = ["tamadactl ", "{prog} "].into_iter().flat_map(|program| line.split(program).skip(1));
+    let mut verbs = rests.filter_map(|rest| rest.split(|c| !is_of_name(c)).next());
     !line.trim_start().starts_with("//") && verbs.any(|verb| GROUP_VERBS.lines().any(|known| known == verb))
 }
 
@@ -50,6 +51,7 @@ mod tests {
         let count = |path: &str, text: &str| violations(check, &[(path, text)]).len();
         let (file, hint) = ("crates/agent/tamada/src/a.rs", r#""see tamadactl why, or `tamadactl resume`""#);
         assert_eq!(count(file, hint), 1);
+        assert_eq!(count(file, r#""run {prog} resume""#), 1);
         assert_eq!(count(file, &format!("// {hint}")), 0);
         assert_eq!(count(file, r#""see tamadactl doctor, or tamadactl store remove""#), 0);
         assert_eq!(count("crates/commands/tamada-init/src/a.rs", hint), 0);

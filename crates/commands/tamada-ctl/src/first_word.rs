@@ -77,7 +77,8 @@ async fn as_member(ctx: &mut Context, command: &str, args: Args, word: String) -
     let option = [CANDIDATE, MEMBER, EFFECTIVE].into_iter().find(|id| is_member(&word) && cli::takes(command, id));
     let (prog, word) = (&ctx.prog, shell_word(&word));
     if command == "remove" {
-        return Err(Failure::Command(fact).with_hints([format!("to remove it, run: {prog} member remove {word}")]));
+        let hint = format!("to remove it, run: {} {word}", ctx.bare_command(&args, "member remove"));
+        return Err(Failure::Command(fact).with_hints([hint]));
     }
     let tip = option.map(|option| format!("; did you mean: {prog} {command} --{option} {word}"));
     ctx.console.print_error(&format!("Hint: {fact}{}", tip.unwrap_or_default()));

@@ -95,7 +95,7 @@ pub async fn to_the_end(ctx: &mut Context, args: &Args, named: &NamedCluster, id
     if !hold.is_empty() {
         let (work, prog, scope) = (hold.work(), &ctx.prog, &named.scope);
         ctx.console.print(format_args!("On hold: {work}. Check them with {prog} doctor {scope}, and then run:"));
-        ctx.console.print(format_args!("  {prog} start-jobs {scope}"));
+        ctx.console.print(format_args!("  {}", ctx.ctl(&named).command("start-jobs")));
     }
     // The operator may have installed a package since the warning.
     if let Some((name, leader)) = named.cluster.leader_name().zip(named.cluster.leader_member())
