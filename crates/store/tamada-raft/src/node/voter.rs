@@ -198,7 +198,10 @@ impl StoreThread {
 
     /// Each node has a runtime of its own, so that none of its tasks and connections outlives it.
     fn run_node(&mut self) -> Result<End, StartError> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(StartError::Thread)?;
+        let mut builder = tokio::runtime::Builder::new_current_thread();
+        let runtime = builder.enable_all().thread_keep_alive(Duration::MAX).build().map_err(StartError::Thread)?;
+        // Tokio panics if its blocking pool is empty and the host refuses a thread, and each dial uses that pool.
+        runtime.spawn_blocking(|| ());
         let end = runtime.block_on(self.serve());
         // Do not wait for tasks that hang on a dead disk.
         runtime.shutdown_background();
