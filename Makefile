@@ -11,7 +11,8 @@
 #   make chaos         real clusters under faults, for twenty minutes; SCENARIO=14 runs only that one;
 #                      SCENARIO=random mixes faults at random: MINUTES=5, SYNC=off|on|quorum, STRICT=1, FAST=1, SEED=1;
 #                      SCENARIO=life lets all operations meet, for about an hour: SEED=1, JOBS=3, LIFE='three backup+pitr';
-#                      SCENARIO=links mixes short outages and poor links: MINUTES=5, SEED=1; SCENARIO=timeouts measures them
+#                      SCENARIO=links mixes short outages and poor links: MINUTES=5, SEED=1; SCENARIO=timeouts measures them;
+#                      SCENARIO=load mixes slow disks, busy processors and used-up resources: MINUTES=5, SEED=1, LOAD=memory
 #   make soak          simulated clusters under faults, until Ctrl-C; SECONDS=600, SEEDS=100000, FIRST=1;
 #                      TUNED=1 uses a profile-guided build, which is faster in long runs
 #   make mutants       checks that the simulator detects each deliberate bug in mutants/; MUTANT=name runs only that one

@@ -2,7 +2,8 @@
 # What `make chaos` runs once everything is installed: all scenarios on whole clusters, one after the other, and the table
 # of what was done; then the longer tests of the virtual IP, a cluster with a member of Patroni, and a machine that its
 # watchdog resets. `SCENARIO=14` picks one scenario, `SCENARIO=random` the random mode, `SCENARIO=life` the operations
-# that meet, `SCENARIO=links` poor links, and `SCENARIO=timeouts` the manual's table of them; docs/design/testing.md describes them.
+# that meet, `SCENARIO=links` poor links, `SCENARIO=timeouts` the manual's table of them, and `SCENARIO=load` busy
+# hosts; docs/design/testing.md describes them.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/lib.sh
@@ -28,19 +29,23 @@ elif [ "${SCENARIO:-}" = life ]; then
   trap 'rm -rf "$TAMADA_TEST_SHARED"' EXIT
   cargo test --locked --workspace --test it -- --exact chaos::life::every_pair_and_phase --include-ignored --nocapture
   exit
-elif [ "${SCENARIO:-}" = links ] || [ "${SCENARIO:-}" = timeouts ]; then
-  export TAMADA_CHAOS_MINUTES=${MINUTES:-5} TAMADA_CHAOS_SEED=${SEED:-}
+elif [ "${SCENARIO:-}" = links ] || [ "${SCENARIO:-}" = timeouts ] || [ "${SCENARIO:-}" = load ]; then
+  export TAMADA_CHAOS_MINUTES=${MINUTES:-5} TAMADA_CHAOS_SEED=${SEED:-} TAMADA_CHAOS_LOAD=${LOAD:-}
   if [ -z "${TAMADA:-}" ]; then cargo build --release --locked -p tamada; fi
   keep_clusters_in_memory
   share_with_clusters "${TAMADA:-${CARGO_TARGET_DIR:-target}/release/tamada}"
   trap 'rm -rf "$TAMADA_TEST_SHARED"' EXIT
-  if [ "$SCENARIO" = links ]; then tests=chaos::links::mixed_faults; else tests=chaos::links::measure; fi
+  case $SCENARIO in
+    links) tests=chaos::links::mixed_faults ;;
+    timeouts) tests=chaos::links::measure ;;
+    load) tests=chaos::load::mixed_loads ;;
+  esac
   cargo test --locked --workspace --test it -- "$tests" --ignored --nocapture --test-threads "${JOBS:-3}"
   exit
 elif [ -n "${SCENARIO:-}" ]; then
   filters=("$(printf 'scenario_%02d_' "$((10#$SCENARIO))")")
 else
-  filters=(scenario_ links::mixed_faults vip::chaos:: mixed:: a_kernel_resets_a_machine)
+  filters=(scenario_ links::mixed_faults load::mixed_loads vip::chaos:: mixed:: a_kernel_resets_a_machine)
   find_patroni
   find_user_mode_linux
 fi

@@ -55,6 +55,7 @@ if [ $# -gt 0 ]; then
   # These are for `make chaos`, which has a quiet machine and installs User-mode Linux.
   skipped+=(--skip a_kernel_resets_a_machine --skip vip::chaos:: --skip chaos::random::random_faults)
   skipped+=(--skip pgbouncer::scenario_36 --skip every_pair_and_phase --skip links::mixed_faults --skip links::measure)
+  skipped+=(--skip load::mixed_loads)
   if [ -z "${TAMADA_TEST_PATRONI:-}" ]; then find_patroni; fi
   if [ -z "${TAMADA_TEST_HELM_BIN:-}" ]; then find_helm; fi
   if [ -z "${TAMADA_TEST_S3_BIN:-}" ]; then find_s3_server; fi

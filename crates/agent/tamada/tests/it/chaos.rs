@@ -17,6 +17,7 @@ pub mod harness;
 mod history;
 mod life;
 mod links;
+mod load;
 mod partitions;
 mod processes;
 mod random;

@@ -75,6 +75,9 @@ pub struct Member {
     pub parameters: String,
     /// Further top-level sections of that file.
     pub sections: String,
+    /// A command that prepares the agent's process with the test's own privileges, and then executes its further
+    /// arguments. Only [`TestCluster::start_program`] uses it.
+    pub prepare: Vec<String>,
     agent: Option<Child>,
 }
 
@@ -172,6 +175,7 @@ impl TestCluster {
                 bin_dir: pg_bin(),
                 parameters: "unix_socket_directories: ''".to_owned(),
                 sections: String::new(),
+                prepare: Vec::new(),
                 agent: None,
             })
             .collect();
@@ -334,9 +338,22 @@ impl TestCluster {
 
     /// Starts the agent through another copy of the binary, or through a wrapper with these arguments.
     pub fn start_program(&mut self, index: usize, program: &Path, arguments: &[&OsStr]) {
-        let mut command = self.command(program);
+        let mut command = self.prepared_command(index, program);
         command.args(arguments);
         self.start_agent(index, command);
+    }
+
+    fn prepared_command(&self, index: usize, program: &Path) -> Command {
+        let Some((first, rest)) = self.members[index].prepare.split_first() else { return self.command(program) };
+        let mut command = Command::new(first);
+        command.args(rest);
+        if self.user.is_other {
+            let User { uid, gid, .. } = self.user;
+            command.arg("setpriv").args([format!("--reuid={uid}"), format!("--regid={gid}")]);
+            command.args(["--clear-groups", "--pdeathsig=keep"]);
+        }
+        command.arg(program).current_dir(&self.base).stdin(Stdio::null()).env("HOME", &self.base);
+        command
     }
 
     /// A member with other programs runs their initdb.

@@ -2,6 +2,7 @@
 //! [network] that can be partitioned.
 
 pub mod cable;
+pub mod control_group;
 pub mod disk;
 pub mod machine;
 pub mod namespaces;

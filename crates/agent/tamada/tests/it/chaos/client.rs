@@ -29,6 +29,7 @@ pub struct Client {
     /// The command-line options of its sessions.
     options: &'static str,
     row_pause: Duration,
+    response_timeout: Duration,
 }
 
 enum Outcome {
@@ -39,7 +40,16 @@ enum Outcome {
 
 impl Client {
     pub fn new(number: usize, record: Arc<Record>, members: Vec<(String, u16)>, target: Target) -> Self {
-        Self { record, members, target, next_row: number as u64 * ROWS_EACH, options: "", row_pause: PAUSES[0] }
+        let next_row = number as u64 * ROWS_EACH;
+        Self {
+            record,
+            members,
+            target,
+            next_row,
+            options: "",
+            row_pause: PAUSES[0],
+            response_timeout: RESPONSE_TIMEOUT,
+        }
     }
 
     pub fn with_options(self, options: &'static str) -> Self {
@@ -49,6 +59,11 @@ impl Client {
     /// For a test that measures times, and so must leave the processors idle.
     pub fn slowly(self) -> Self {
         Self { row_pause: PAUSES[1], ..self }
+    }
+
+    /// Keeps its session while a commit waits, so that an unknown outcome means that the server has ended the session.
+    pub fn patiently(self) -> Self {
+        Self { response_timeout: Duration::MAX, ..self }
     }
 
     pub async fn work(mut self) {
@@ -80,7 +95,7 @@ impl Client {
              {}, pg_current_wal_insert_lsn() - '0/0'",
             history::CURRENT
         );
-        match timeout(RESPONSE_TIMEOUT, session.client.simple_query(&insert)).await {
+        match timeout(self.response_timeout, session.client.simple_query(&insert)).await {
             Ok(Ok(answer)) => {
                 self.record.acknowledge(&pending, self.read(&answer));
                 Outcome::Acknowledged

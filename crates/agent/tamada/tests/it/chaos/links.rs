@@ -1,7 +1,7 @@
 //! Short outages and a poor link to the witness. Neither may stop the primary, within the limits of the manual's table.
 
 mod measure;
-mod pair;
+pub mod pair;
 
 use std::time::Duration;
 

@@ -15,7 +15,7 @@ use crate::sql::{self, Session};
 use crate::testbed::Testbed;
 use crate::testbed::pgbouncer::Client;
 
-const AGENT_UNIT: &str = include_str!("../../../../../../packaging/systemd/tamada.service");
+pub const AGENT_UNIT: &str = include_str!("../../../../../../packaging/systemd/tamada.service");
 const WITNESS_UNIT: &str = include_str!("../../../../../../packaging/systemd/tamada-witness.service");
 const ROUTER_UNIT: &str = include_str!("../../../../../../packaging/systemd/tamada-router.service");
 
@@ -157,6 +157,11 @@ impl Hosts {
         wait(statements, || self.try_sql(host, statements).ok())
     }
 
+    #[track_caller]
+    pub fn await_value(&self, host: usize, query: &str, expected: &str) {
+        wait(&format!("{query} returns '{expected}'"), || (self.try_sql(host, query).ok()? == expected).then_some(()));
+    }
+
     /// Runs each request in a transaction of its own.
     #[track_caller]
     pub fn sql_in(&self, host: usize, session: Session<'_>, requests: &[&str]) -> String {
@@ -205,10 +210,10 @@ impl Hosts {
         self.start(host);
     }
 
-    /// Runs the command of the packaged unit.
+    /// Runs the command of the packaged unit, with the host's own `bin/tamada` if it has one.
     pub fn start(&mut self, host: usize) {
         let command = self.unit(host).lines().find_map(|line| line.strip_prefix("ExecStart=/usr/bin/")).unwrap();
-        let script = self.script(host, &format!("exec {command}"));
+        let script = self.script(host, &format!("PATH=$HOME/bin:$PATH; exec {command}"));
         self.cluster.start_program(host, Path::new("/bin/sh"), &[OsStr::new("-c"), OsStr::new(&script)]);
     }
 

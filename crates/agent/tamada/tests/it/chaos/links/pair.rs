@@ -18,7 +18,7 @@ use crate::testbed::namespaces::with_machines;
 
 pub const WITNESS: usize = 2;
 pub const DEAD: Impairment = Impairment { loss: 1.0, ..Impairment::NONE };
-const POSTGRES_PORT: u16 = 5432;
+pub const POSTGRES_PORT: u16 = 5432;
 
 /// What stands still.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -69,7 +69,12 @@ impl Pair {
     }
 
     /// The timeouts are those of `tamada init` only once the cluster runs, because its start keeps the machine busy.
-    pub fn start(mut hosts: Hosts) -> Self {
+    pub fn start(hosts: Hosts) -> Self {
+        Self::start_with(hosts, |_, _, text| text)
+    }
+
+    /// `edit` changes the generated file of each host.
+    pub fn start_with(mut hosts: Hosts, edit: impl Fn(&Hosts, usize, String) -> String) -> Self {
         hosts.succeeds(0, "tamada init --name main db1=10.0.0.1 db2=10.0.0.2 --witness 10.0.0.3");
         let of_init =
             hosts.succeeds(0, r"sed -En 's/^    (ttl|loop_wait|retry_timeout): /-s \1=/p' main/db1/tamada.yml");
@@ -77,10 +82,13 @@ impl Pair {
         for (host, name) in ["db1", "db2"].into_iter().enumerate() {
             let file = hosts.home(0).join("main").join(name).join("tamada.yml");
             let rules = format!("  pg_hba:\n        - host all all {client}/32 trust\n");
-            fs::write(&file, fs::read_to_string(&file).unwrap().replace("  pg_hba:\n", &rules)).unwrap();
+            let text = fs::read_to_string(&file).unwrap().replace("  pg_hba:\n", &rules);
+            fs::write(&file, edit(&hosts, host, text)).unwrap();
             hosts.cluster.members[host].postgres = POSTGRES_PORT;
             hosts.set_up(host, name);
         }
+        let file = hosts.home(0).join("main/witness/witness.yml");
+        fs::write(&file, edit(&hosts, WITNESS, fs::read_to_string(&file).unwrap())).unwrap();
         hosts.set_up(WITNESS, "witness");
         let leader = usize::from(hosts.wait_for_replicas(0, 1) == "db2");
         hosts.cluster.sql(leader, "create table chaos (row bigint)").unwrap();
@@ -163,7 +171,12 @@ impl Pair {
 
     /// Fails unless the primary has every acknowledged row.
     pub fn check_rows(&self) {
-        let writes = self.record.writes();
+        self.check_rows_of(&self.record);
+    }
+
+    /// The same for other clients.
+    pub fn check_rows_of(&self, record: &Record) {
+        let writes = record.writes();
         let rows = self.hosts.cluster.sql(self.settled().host, "select row from chaos").unwrap();
         let rows: std::collections::BTreeSet<u64> = rows.lines().map(|row| row.parse().unwrap()).collect();
         let lost = writes.iter().filter(|write| write.acknowledged().is_some() && !rows.contains(&write.row)).count();
