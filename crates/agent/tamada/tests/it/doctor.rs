@@ -105,6 +105,8 @@ fn a_well_set_up_cluster_passes_and_each_neglect_is_found() {
     let healthy = wait("doctor finds nothing", || Some(cluster.ctl(leader, &DOCTOR)).filter(|run| run.1 == Some(0))).0;
     assert!(healthy.starts_with("OK: cluster test: no problem found\n"), "{healthy}");
     assert!(healthy.contains(&format!("failover: if {} failed now, ", name(leader))), "{healthy}");
+    // These agents lack the limits of the packaged unit, which is only a note.
+    wait_for_findings(&cluster, leader, 0, &["agent-unprotected a"]);
     a_caller_without_the_password_learns_no_weakness(&cluster, leader);
 
     let pki = Pki::default();
