@@ -168,6 +168,32 @@ check_installed_files() {
     systemd-analyze verify --man=no --recursive-errors=no /lib/systemd/system/tamada*; rm /usr/local/bin/pgbouncer'
   quietly db1 'sed s,/main/,/sample/, /usr/share/doc/tamada/examples/tamada.sample.yml >/tmp/sample.yml
     sudo -u postgres tamada --validate-config -i /tmp/sample.yml'
+  check_protection
+}
+
+# systemd grants no more than the container has, so each protection is expected only if root can take it there.
+check_protection() {
+  local agent postmaster backend
+  agent=$(agent "$leader") postmaster=$(postmaster "$leader")
+  if on "$leader" 'prlimit --rtprio=2 chrt --rr 1 true' 2>/dev/null; then
+    expect "$leader" "chrt --pid $agent" SCHED_RR
+    quietly "$leader" "test \$(ps -L -o cls=,comm= -p $agent | grep -cE 'RR +store(-writer)?\$') = 2"
+  else
+    say "The container allows no real-time priority; the agent's is not checked."
+  fi
+  if on "$leader" 'prlimit --memlock=unlimited true' 2>/dev/null; then
+    quietly "$leader" "grep -E '^VmLck:\s+[1-9]' /proc/$agent/status"
+  else
+    say "The container limits locked memory; the agent's is not checked."
+  fi
+  if on "$leader" 'choom -n -900 -- true' 2>/dev/null; then
+    expect "$leader" "cat /proc/{$agent,$postmaster}/oom_score_adj | xargs" '-900 -900'
+  else
+    say "The container allows no lower OOM score; the agent's is not checked."
+  fi
+  backend=$(on "$leader" "sudo -u postgres psql -Atc 'select min(pid) from pg_stat_replication'")
+  expect "$leader" "echo backend: \$(ps -o cls=,ni= -p $backend; grep VmLck /proc/$backend/status; cat /proc/$backend/oom_score_adj
+    awk '/realtime priority/ { print \$5 }' /proc/$backend/limits)" 'backend: TS 0 VmLck: 0 kB 0 0'
 }
 
 # The packages came in as dependencies, and nothing depends on them any more. The control shows that apt would take them.
