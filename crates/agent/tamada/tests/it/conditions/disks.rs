@@ -15,10 +15,6 @@ fn edit(hosts: &Hosts, options: &str) {
     wait(options, || hosts.run(0, &format!("tamadactl edit-config --force {options}")).ok());
 }
 
-fn await_value(hosts: &Hosts, host: usize, query: &str, expected: &str) {
-    wait(&format!("{query} returns '{expected}'"), || (hosts.wait_for_sql(host, query) == expected).then_some(()));
-}
-
 /// Two members, each with its data and its store on one small disk, and a witness. The test is given the leader.
 fn on_small_disks(parameters: &'static str, test: fn(Hosts, usize)) {
     on_small_disks_and(|_| (), parameters, test);
@@ -54,18 +50,18 @@ fn fill_with_wal(hosts: &Hosts, primary: usize) {
 
 fn assert_recovered(hosts: &Hosts) {
     wait("a member takes writes", || (0..2).find_map(|host| hosts.try_sql(host, "insert into t values (2)").ok()));
-    (0..2).for_each(|host| await_value(hosts, host, "select sum(distinct n) from t", "3"));
+    (0..2).for_each(|host| hosts.await_value(host, "select sum(distinct n) from t", "3"));
 }
 
 #[test]
 #[ignore = "make test-all"]
 fn disks_that_a_slot_has_filled_recover_by_a_command() {
     on_small_disks_and(TestCluster::shorten_periods, "", |hosts, primary| {
-        await_value(&hosts, primary, "show max_slot_wal_keep_size", "80MB");
+        hosts.await_value(primary, "show max_slot_wal_keep_size", "80MB");
         edit(&hosts, "-p max_slot_wal_keep_size=-1 -s 'slots.backup={type: physical}'");
         for host in 0..2 {
-            await_value(&hosts, host, "show max_slot_wal_keep_size", "-1");
-            await_value(&hosts, host, "select count(*) from pg_replication_slots where slot_name = 'backup'", "1");
+            hosts.await_value(host, "show max_slot_wal_keep_size", "-1");
+            hosts.await_value(host, "select count(*) from pg_replication_slots where slot_name = 'backup'", "1");
         }
         let free = |what: &str| -> u64 {
             hosts.succeeds(primary, &format!("df -m --output={what} disk | tail -1")).trim().parse().unwrap()
@@ -93,7 +89,7 @@ fn disks_that_a_slot_has_filled_recover_by_a_command() {
         edit(&hosts, "-s slots.backup=null");
         assert_recovered(&hosts);
         for host in [leader(&hosts, 0, 1), 0, 1] {
-            await_value(&hosts, host, "select count(*) from pg_replication_slots where slot_name = 'backup'", "0");
+            hosts.await_value(host, "select count(*) from pg_replication_slots where slot_name = 'backup'", "0");
             hosts.wait_for_sql(host, "checkpoint");
         }
         codes.iter().for_each(|code| drop(hosts.ends(code)));
@@ -152,7 +148,7 @@ fn assert_moves_its_wal(parameters: &'static str) {
         }
         let sums = hosts.succeeds(primary, &format!("{ready} | xargs cksum"));
         hosts.switch_over_with(0, &format!("--candidate {}", NAMES[1 - primary]));
-        await_value(&hosts, 1 - primary, "select pg_is_in_recovery()", "f");
+        hosts.await_value(1 - primary, "select pg_is_in_recovery()", "f");
         assert_recovered(&hosts);
         wait("the WAL is kept", || hosts.cluster.log(primary).find("/disk/data.unarchived/"));
         hosts.succeeds(primary, "mkdir archive");
@@ -169,18 +165,18 @@ fn an_abandoned_slot_is_given_up_before_it_fills_a_disk() {
     on_small_disks("", |hosts, primary| {
         edit(&hosts, "-s 'slots.backup={type: physical}'");
         for host in 0..2 {
-            await_value(&hosts, host, "show max_slot_wal_keep_size", "80MB");
-            await_value(&hosts, host, HAS_SLOT, "1");
+            hosts.await_value(host, "show max_slot_wal_keep_size", "80MB");
+            hosts.await_value(host, HAS_SLOT, "1");
         }
         // This is more WAL than a disk holds.
         for rows in 2..26 {
             hosts.wait_for_sql(primary, NEXT_SEGMENT);
             hosts.wait_for_sql(primary, "checkpoint");
-            await_value(&hosts, 1 - primary, "select count(*) from t", &rows.to_string());
+            hosts.await_value(1 - primary, "select count(*) from t", &rows.to_string());
             hosts.wait_for_sql(1 - primary, "checkpoint");
         }
         hosts.event("slot-recreated", |event| event["kind"] == "slot-recreated" && event["subject"] == "backup");
-        await_value(&hosts, primary, HAS_SLOT, "1");
+        hosts.await_value(primary, HAS_SLOT, "1");
         assert_eq!(leader(&hosts, 0, 1), primary);
         assert_recovered(&hosts);
     });
@@ -192,14 +188,14 @@ fn a_lost_logical_slot_is_created_again_only_on_request() {
     const STATE: &str = "select wal_status from pg_replication_slots where slot_name = 'cdc'";
     Hosts::with_short_periods(|mut hosts| {
         edit(&hosts, "-p wal_level=logical -p wal_keep_size=16MB -p max_slot_wal_keep_size=48MB");
-        (0..2).for_each(|host| await_value(&hosts, host, "show max_slot_wal_keep_size", "48MB"));
+        (0..2).for_each(|host| hosts.await_value(host, "show max_slot_wal_keep_size", "48MB"));
         hosts.succeeds(0, "tamadactl restart main --force");
-        (0..2).for_each(|host| await_value(&hosts, host, "show wal_level", "logical"));
+        (0..2).for_each(|host| hosts.await_value(host, "show wal_level", "logical"));
         let first = leader(&hosts, 0, 1);
         let second = 1 - first;
         hosts.wait_for_sql(first, "create table t (n int)");
         edit(&hosts, "-s 'slots.cdc={type: logical, database: postgres, plugin: test_decoding}'");
-        await_value(&hosts, first, STATE, "reserved");
+        hosts.await_value(first, STATE, "reserved");
 
         // The absent member loses its slot too, and returns as a clone without a copy of the logical slot.
         hosts.cluster.kill_host(second);
@@ -208,13 +204,13 @@ fn a_lost_logical_slot_is_created_again_only_on_request() {
             hosts.wait_for_sql(first, NEXT_SEGMENT);
             hosts.wait_for_sql(first, "checkpoint");
         }
-        await_value(&hosts, first, STATE, "lost");
+        hosts.await_value(first, STATE, "lost");
         hosts.start(second);
         hosts.wait_for_replicas(2, 1);
         assert_eq!(hosts.finding("slot-lost")["status"], "critical");
 
         hosts.cluster.kill_host(first);
-        await_value(&hosts, second, "select pg_is_in_recovery()", "f");
+        hosts.await_value(second, "select pg_is_in_recovery()", "f");
         hosts.start(first);
         hosts.wait_for_replicas(2, 1);
         hosts.begins("slot-lost");
@@ -222,7 +218,7 @@ fn a_lost_logical_slot_is_created_again_only_on_request() {
         let create = "SELECT pg_create_logical_replication_slot('cdc', 'test_decoding')";
         assert!(hosts.finding("slot-lost")["hint"].as_str().unwrap().contains(create));
         hosts.wait_for_sql(second, create);
-        await_value(&hosts, first, STATE, "reserved");
+        hosts.await_value(first, STATE, "reserved");
         hosts.ends("slot-lost");
     });
 }

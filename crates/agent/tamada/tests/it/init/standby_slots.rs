@@ -24,10 +24,6 @@ fn insert_and_consume(hosts: &Hosts, primary: usize, row: u32) {
     wait(&format!("the consumer has row {row}"), || is_consumed(hosts, row).then_some(()));
 }
 
-fn await_value(hosts: &Hosts, host: usize, query: &str, expected: &str) {
-    wait(&format!("{query} returns '{expected}'"), || (hosts.wait_for_sql(host, query) == expected).then_some(()));
-}
-
 fn others(primary: usize) -> Vec<usize> {
     (0..NAMES.len()).filter(|host| *host != primary).collect()
 }
@@ -50,9 +46,9 @@ fn a_consumer_goes_on_after_a_switchover_a_stall_and_a_failover() {
         let slots_of = |members: &[usize]| members.iter().map(|host| NAMES[*host]).collect::<Vec<_>>().join(",");
         let doctor = |hosts: &Hosts| hosts.run(0, "tamadactl doctor").unwrap_or_else(|findings| findings);
         edit(&hosts, "-p wal_level=logical -p work_mem=8MB -s manage_synchronized_standby_slots=false");
-        (0..3).for_each(|host| await_value(&hosts, host, "show work_mem", "8MB"));
+        (0..3).for_each(|host| hosts.await_value(host, "show work_mem", "8MB"));
         hosts.succeeds(0, "tamadactl restart main --force");
-        (0..3).for_each(|host| await_value(&hosts, host, "show wal_level", "logical"));
+        (0..3).for_each(|host| hosts.await_value(host, "show wal_level", "logical"));
 
         // A fixed list names the primary's own slot sooner or later.
         let first = leader(&hosts, 0, 2);
@@ -71,7 +67,7 @@ fn a_consumer_goes_on_after_a_switchover_a_stall_and_a_failover() {
         await_copies(&hosts, first);
         hosts.switch_over(0);
         let second = leader(&hosts, 0, 2);
-        await_value(&hosts, second, SHOW, &slots_of(&others(second)));
+        hosts.await_value(second, SHOW, &slots_of(&others(second)));
         start_consumer(&hosts, second);
         insert_and_consume(&hosts, second, 2002);
 
@@ -81,7 +77,7 @@ fn a_consumer_goes_on_after_a_switchover_a_stall_and_a_failover() {
         insert_and_consume(&hosts, second, 2003);
         assert!(!hosts.wait_for_sql(second, SHOW).contains(NAMES[first]));
         signal(receiver, Signal::CONT);
-        await_value(&hosts, second, SHOW, &slots_of(&others(second)));
+        hosts.await_value(second, SHOW, &slots_of(&others(second)));
 
         await_copies(&hosts, second);
         hosts.cluster.kill_host(second);
@@ -91,6 +87,6 @@ fn a_consumer_goes_on_after_a_switchover_a_stall_and_a_failover() {
         insert_and_consume(&hosts, third, 2004);
 
         hosts.succeeds(third, "tamadactl edit-config --force -s manage_synchronized_standby_slots=false");
-        await_value(&hosts, third, SHOW, "db1,db2,db3");
+        hosts.await_value(third, SHOW, "db1,db2,db3");
     });
 }

@@ -31,10 +31,6 @@ fn execute(hosts: &Hosts, host: usize, statements: &[&str]) -> String {
     hosts.sql_in(host, Session::DEFAULT, statements)
 }
 
-fn await_value(hosts: &Hosts, host: usize, query: &str, expected: &str) {
-    wait(&format!("{query} returns '{expected}'"), || (hosts.try_sql(host, query).ok()? == expected).then_some(()));
-}
-
 fn doctor(hosts: &Hosts, host: usize) -> String {
     hosts.run(host, "tamadactl doctor").unwrap_or_else(|findings| findings)
 }
@@ -57,7 +53,7 @@ fn subscribe_in_a_pause(hosts: &mut Hosts, major: u32) -> usize {
     let primary = publish(hosts, major, "s/max_slot_wal_keep_percent: 25/max_slot_wal_keep_percent: 0/");
     hosts.succeeds(primary, "tamadactl pause --wait");
     execute(hosts, SUBSCRIBER, &[SUBSCRIBE]);
-    await_value(hosts, SUBSCRIBER, "select srsubstate from pg_subscription_rel", "r");
+    hosts.await_value(SUBSCRIBER, "select srsubstate from pg_subscription_rel", "r");
     wait("doctor names the slot", || doctor(hosts, primary).find("the logical slot shop exists only on"));
     primary
 }
@@ -118,7 +114,7 @@ fn switch_over_and_fail_over(hosts: &mut Hosts, first: usize, copied: Copied) ->
     await_copy(hosts, second, copied);
     hosts.switch_over(first);
     hosts.wait_for_sql(second, "insert into t values (2)");
-    await_value(hosts, SUBSCRIBER, ROWS, "1 2");
+    hosts.await_value(SUBSCRIBER, ROWS, "1 2");
     await_copy(hosts, first, copied);
     assert_eq!(gaps(hosts, second), [""; 0]);
 
@@ -132,11 +128,11 @@ fn switch_over_and_fail_over(hosts: &mut Hosts, first: usize, copied: Copied) ->
         second,
         &["set synchronous_commit = local", next_segment, next_segment, "insert into t values (-1)"],
     );
-    await_value(hosts, first, "select pg_is_in_recovery()", "f");
+    hosts.await_value(first, "select pg_is_in_recovery()", "f");
     hosts.cluster.kill_host(second);
     let committed = execute(hosts, first, &["insert into t values (3)", "select pg_current_wal_lsn()"]);
     execute(hosts, first, &[next_segment, next_segment, next_segment, "insert into t values (4)"]);
-    await_value(hosts, SUBSCRIBER, "select max(n) from t", "4");
+    hosts.await_value(SUBSCRIBER, "select max(n) from t", "4");
     (first, Lsn::parse(&committed).unwrap())
 }
 
@@ -145,7 +141,7 @@ fn a_subscription_that_waits_for_the_standby_misses_nothing() {
     with_majors(|mut hosts| {
         let first = subscribe(&mut hosts, 18);
         let is_held = "select failover from pg_replication_slots where slot_name = 'shop'";
-        await_value(&hosts, first, is_held, "t");
+        hosts.await_value(first, is_held, "t");
         let (primary, _) =
             switch_over_and_fail_over(&mut hosts, first, Copied::Logs("shop is safe to be used after a failover"));
         assert_eq!(hosts.wait_for_sql(SUBSCRIBER, ROWS), "1 2 3 4");
@@ -156,10 +152,10 @@ fn a_subscription_that_waits_for_the_standby_misses_nothing() {
             SUBSCRIBER,
             &["alter subscription shop disable", "alter subscription shop set (failover = false)"],
         );
-        await_value(&hosts, primary, is_held, "t");
+        hosts.await_value(primary, is_held, "t");
         assert_eq!(gaps(&hosts, primary), [""; 0]);
         hosts.succeeds(primary, "tamadactl edit-config --force -s slots.shop=null");
-        await_value(&hosts, primary, is_held, "");
+        hosts.await_value(primary, is_held, "");
     });
 }
 
@@ -169,7 +165,7 @@ fn a_subscription_with_its_defaults_misses_nothing_and_takes_its_slot_along() {
     with_majors(|mut hosts| {
         let first = publish(&mut hosts, 18, "");
         execute(&hosts, SUBSCRIBER, &[SUBSCRIBE]);
-        await_value(&hosts, SUBSCRIBER, ROWS, "1");
+        hosts.await_value(SUBSCRIBER, ROWS, "1");
         let copied = Copied::Has(1, "synced and not temporary");
         let (primary, _) = switch_over_and_fail_over(&mut hosts, first, copied);
         assert_eq!(hosts.wait_for_sql(SUBSCRIBER, ROWS), "1 2 3 4");
@@ -179,7 +175,7 @@ fn a_subscription_with_its_defaults_misses_nothing_and_takes_its_slot_along() {
         hosts.start(1 - primary);
         leader(&hosts, primary, 1);
         for host in [0, 1] {
-            await_value(&hosts, host, "select count(*) from pg_replication_slots where slot_name = 'shop'", "0");
+            hosts.await_value(host, "select count(*) from pg_replication_slots where slot_name = 'shop'", "0");
         }
     });
 }
@@ -202,14 +198,13 @@ fn the_wal_that_a_subscription_has_missed_is_reported_until_it_is_made_again() {
         assert!(!hosts.cluster.log(primary).contains("is safe to be used"));
 
         execute(&hosts, SUBSCRIBER, &["drop subscription shop", "truncate t"]);
-        await_value(
-            &hosts,
+        hosts.await_value(
             primary,
             "select confirmed_flush_lsn is not null from pg_replication_slots where slot_name = 'shop'",
             "t",
         );
         execute(&hosts, SUBSCRIBER, &[&format!("{SUBSCRIBE} with (create_slot = false)")]);
-        await_value(&hosts, SUBSCRIBER, ROWS, "1 2 3 4");
+        hosts.await_value(SUBSCRIBER, ROWS, "1 2 3 4");
         wait("the finding has ended", || (!doctor(&hosts, primary).contains("slot-gap")).then_some(()));
         assert_eq!(gaps(&hosts, primary), [gap]);
     });
@@ -223,7 +218,7 @@ fn postgresql_copies_a_permanent_slot_beside_a_failover_slot() {
         // A copy from before the leader has set `failover` would get the flag only after a promotion.
         hosts.cluster.freeze_agent(1 - first);
         wait("the other voters store the change", || hosts.run(first, MAKE_PERMANENT).ok());
-        await_value(&hosts, first, "select failover from pg_replication_slots where slot_name = 'shop'", "t");
+        hosts.await_value(first, "select failover from pg_replication_slots where slot_name = 'shop'", "t");
         hosts.cluster.thaw_agent(1 - first);
         await_copy(&hosts, 1 - first, Copied::Has(1, "failover and not synced"));
         execute(&hosts, first, &["create publication nothing"]);
