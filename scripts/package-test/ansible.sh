@@ -344,7 +344,7 @@ no_secret_was_shown() {
   for secret in never-shown 'PRIVATE KEY' $secrets; do
     if grep -m 1 -F -- "$secret" "$work/all-output"; then fail "Ansible has printed a secret."; fi
   done
-  for host in "${hosts[@]}"; do quietly "$host" 'test ! -e /run/tamada-install; ! journalctl | grep never-shown'; done
+  for host in "${hosts[@]}"; do quietly "$host" 'test ! -e /run/tamada-install; ! { journalctl; cat /var/lib/postgresql/*/log/*; } | grep never-shown'; done
 }
 
 # Another cluster, on the host that is free now.

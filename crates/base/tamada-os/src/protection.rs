@@ -12,6 +12,7 @@ use std::{fs, io};
 use rustix::fs::{Mode, OFlags};
 use rustix::mm::{MlockAllFlags, mlock, mlockall};
 use rustix::process::{Resource, Rlimit, getrlimit, setpriority_process, setrlimit};
+use rustix::thread::{CapabilitySet, capabilities};
 
 pub const OOM_SCORE_FILE: &str = "/proc/self/oom_score_adj";
 /// The processes and threads of the user that other programs cannot take.
@@ -82,7 +83,9 @@ pub fn is_last_to_be_killed() -> bool {
 /// Locks every page once it is touched, and the whole program at once: the code that ends an outage has not run before,
 /// and a busy disk takes seconds to supply it. Under a limit, a later allocation would fail instead.
 fn lock_program() -> io::Result<()> {
-    if getrlimit(Resource::Memlock).current.is_some() {
+    if getrlimit(Resource::Memlock).current.is_some()
+        && !capabilities(None)?.effective.contains(CapabilitySet::IPC_LOCK)
+    {
         return Err(io::ErrorKind::QuotaExceeded.into());
     }
     mlockall(MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT)?;

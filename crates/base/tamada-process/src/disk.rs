@@ -22,6 +22,8 @@ const KEPT_THREADS: usize = 4;
 const SPARE_DESCRIPTORS: usize = 8;
 
 static POOL: LazyLock<Mutex<Pool>> = LazyLock::new(Mutex::default);
+/// Apart from the pool, whose lock the main thread takes: a worker may lose its CPU while it opens these.
+static SPARE: Mutex<Vec<File>> = Mutex::new(Vec::new());
 static HAS_TASK: Condvar = Condvar::new();
 
 #[derive(Default)]
@@ -30,7 +32,6 @@ struct Pool {
     queue: VecDeque<Task>,
     threads: usize,
     busy: usize,
-    spare: Vec<File>,
 }
 
 /// Why an operation has no result.
@@ -171,28 +172,35 @@ fn serve() {
             continue;
         };
         pool.busy += 1;
-        pool.balance_descriptors();
         drop(pool);
+        free_descriptors();
         // The panic hook has reported a detached task's panic.
         let _ = catch_unwind(AssertUnwindSafe(task));
+        if locked(&POOL).busy == 1 {
+            reserve_descriptors();
+        }
         pool = locked(&POOL);
         pool.busy -= 1;
-        pool.balance_descriptors();
     }
     pool.threads -= 1;
 }
 
-impl Pool {
-    /// Takes the spare descriptors while no task runs, and closes them if a task could not open two files.
-    fn balance_descriptors(&mut self) {
-        let open = || File::open("/dev/null").ok();
-        if self.busy == 0 {
-            let missing = SPARE_DESCRIPTORS - self.spare.len();
-            self.spare.extend(std::iter::from_fn(open).take(missing));
-        } else if open().zip(open()).is_none() {
-            self.spare.clear();
-        }
+fn open_null() -> Option<File> {
+    File::open("/dev/null").ok()
+}
+
+/// Closes the spare descriptors if a task could not open two files.
+fn free_descriptors() {
+    if open_null().zip(open_null()).is_none() {
+        locked(&SPARE).clear();
     }
+}
+
+/// Only while no other task runs, which may need them.
+fn reserve_descriptors() {
+    let mut spare = locked(&SPARE);
+    let missing = SPARE_DESCRIPTORS - spare.len();
+    spare.extend(std::iter::from_fn(open_null).take(missing));
 }
 
 async fn run_on_pool(work: Work) -> Result<Output, DiskError> {

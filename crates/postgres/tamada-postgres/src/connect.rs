@@ -220,10 +220,16 @@ impl Connector {
         let config = self.config.get();
         match self.connect_as(rewind_credentials(&config), host, port).await {
             Err(full) if config.rewind.is_some() && full.has_sqlstate(&[TOO_MANY_CONNECTIONS]) => {
-                self.connect_as(&config.superuser, host, port).await.or(Err(full))
+                self.connect_as(&reserved_credentials(&config), host, port).await.or(Err(full))
             }
             result => result,
         }
+    }
+
+    /// Whether that server has no slot for the rewind user.
+    pub async fn is_full(&self, host: &str, port: u16) -> bool {
+        let login = self.connect_as(rewind_credentials(&self.config.get()), host, port).await;
+        login.is_err_and(|error| error.has_sqlstate(&[TOO_MANY_CONNECTIONS]))
     }
 
     /// A session on another server, with only these credentials.
@@ -262,6 +268,15 @@ impl Connector {
 /// The user for pg_rewind and for queries on the leader: `authentication.rewind`, or else the superuser.
 pub(crate) fn rewind_credentials(config: &PostgresConfig) -> &Credentials {
     config.rewind.as_ref().unwrap_or(&config.superuser)
+}
+
+/// The superuser, for a server that has only reserved slots left. It verifies the server as the rewind user would.
+pub(crate) fn reserved_credentials(config: &PostgresConfig) -> Credentials {
+    let mut superuser = config.superuser.clone();
+    let verifies = |key: &str| ["sslmode", "sslrootcert", "sslcrl", "sslcrldir", "channel_binding"].contains(&key);
+    let options = rewind_credentials(config).options.iter().filter(|(key, _)| verifies(key));
+    superuser.options.extend(options.map(|(key, value)| (key.clone(), value.clone())));
+    superuser
 }
 
 fn target_for(credentials: &Credentials) -> Target {

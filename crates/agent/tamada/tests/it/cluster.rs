@@ -78,6 +78,8 @@ pub struct Member {
     /// A command that prepares the agent's process with the test's own privileges, and then executes its further
     /// arguments. Only [`TestCluster::start_program`] uses it.
     pub prepare: Vec<String>,
+    /// What the agent keeps of those privileges, as `setpriv` names it.
+    pub capabilities: Vec<&'static str>,
     agent: Option<Child>,
 }
 
@@ -176,6 +178,7 @@ impl TestCluster {
                 parameters: "unix_socket_directories: ''".to_owned(),
                 sections: String::new(),
                 prepare: Vec::new(),
+                capabilities: Vec::new(),
                 agent: None,
             })
             .collect();
@@ -351,6 +354,10 @@ impl TestCluster {
             let User { uid, gid, .. } = self.user;
             command.arg("setpriv").args([format!("--reuid={uid}"), format!("--regid={gid}")]);
             command.args(["--clear-groups", "--pdeathsig=keep"]);
+            let kept = self.members[index].capabilities.join(",");
+            if !kept.is_empty() {
+                command.args(["--inh-caps", &kept, "--ambient-caps", &kept]);
+            }
         }
         command.arg(program).current_dir(&self.base).stdin(Stdio::null()).env("HOME", &self.base);
         command

@@ -348,19 +348,20 @@ impl Postgres {
         // A former primary's files have no recovery parameters.
         let restore_command = in_files.or_else(|| self.restore_command());
         let config = self.config();
-        let mut credentials = rewind_credentials(&config);
+        let mut credentials = rewind_credentials(&config).clone();
         loop {
-            let output = self.run_once(from, credentials, restores_itself, handle).await?;
+            let output = self.run_once(from, &credentials, restores_itself, handle).await?;
             tracing::info!("pg_rewind exit code={}", output.code);
             tracing::info!(" stdout={}", output.stdout.trim());
             tracing::info!(" stderr={}", output.stderr.trim());
             if output.ok() {
                 return Ok(Ok(()));
             }
-            // Reads pg_rewind's progress. The source has just admitted the agent, so the rewind user may lack a slot.
-            if !output.stderr.contains("connected to server") && credentials.username != config.superuser.username {
-                tracing::info!("pg_rewind could not connect; trying the superuser, who may use the reserved slots");
-                credentials = &config.superuser;
+            if credentials.username != config.superuser.username
+                && self.0.connector.is_full(&from.host, from.port).await
+            {
+                tracing::info!("{} has no slot for the rewind user; trying the superuser", from.host);
+                credentials = crate::connect::reserved_credentials(&config);
                 continue;
             }
             if self.0.archiver.return_kept_segment(&output.stderr, MIN_FREE_MB << 20).await {

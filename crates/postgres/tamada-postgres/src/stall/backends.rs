@@ -44,7 +44,9 @@ impl Holders {
         let ticks = processes.iter().map(|stat| (stat.pid, stat.cpu_ticks)).collect();
         let (at, before) = self.last.replace((now, ticks)).unwrap_or((now, BTreeMap::new()));
         let elapsed = now.since(at).as_millis() as u64 * rustix::param::clock_ticks_per_second() / 1000;
-        let runnable: Vec<&Stat> = processes.iter().filter(|stat| stat.state == 'R').collect();
+        // Clients that reconnect keep new processes runnable, which have had no time to take a lock.
+        let is_known = |stat: &&Stat| before.is_empty() || before.contains_key(&stat.pid);
+        let runnable: Vec<&Stat> = processes.iter().filter(|stat| stat.state == 'R').filter(is_known).collect();
         let enough = if runnable.len() > 1 { elapsed * 3 / 4 } else { elapsed / 10 };
         let has_enough = |stat: &&Stat| before.get(&stat.pid).is_some_and(|ticks| stat.cpu_ticks > ticks + enough);
         let lacks_cpu = !runnable.iter().all(has_enough);
@@ -150,5 +152,6 @@ mod tests {
         assert!(!are_slow([&[('R', 30), ('S', 0)]; 3]));
         assert!(!are_slow([&[('R', 99), ('R', 99), ('S', 0)]; 3]));
         assert!(!are_slow([&[('S', 0)], &[('S', 0)], &[('R', 0)]]));
+        assert!(!are_slow([&[('S', 0)], &[('S', 0), ('R', 0)], &[('S', 0), ('S', 0), ('R', 0)]]), "new processes");
     }
 }

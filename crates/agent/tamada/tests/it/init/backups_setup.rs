@@ -371,7 +371,8 @@ fn backups_go_to_s3_and_the_keys_stay_secret() {
             (hosts.succeeds(3, "ls data/bucket/one") == "archive\nbackup\n").then_some(())
         });
         let shown = hosts.succeeds(0, "tamadactl show-config; tamadactl show-config --effective");
-        assert!(![shown, hosts.cluster.log(0), hosts.cluster.log(1)].concat().contains(SECRET));
+        let logs = [0, 1].map(|host| hosts.cluster.log(host) + &hosts.cluster.postgres_log(host));
+        assert!(!(shown + &logs.concat()).contains(SECRET));
         hosts.succeeds(3, "chmod a-w data/bucket/one");
         wait("doctor fails to write", || {
             hosts.run(0, "tamadactl doctor").err().filter(|text| text.contains("not writable"))
@@ -466,7 +467,9 @@ fn s3_works_with_temporary_keys_and_with_an_instance_role() {
         wait("the role", || file().contains("key-type=auto").then_some(()));
         hosts.succeeds(0, "tamadactl backup && tamadactl backups verify");
         assert_eq!(hosts.sql(0, "select pg_postmaster_start_time()"), started);
-        let shown = hosts.succeeds(0, "tamadactl show-config --effective") + &hosts.cluster.log(0);
+        let shown = hosts.succeeds(0, "tamadactl show-config --effective")
+            + &hosts.cluster.log(0)
+            + &hosts.cluster.postgres_log(0);
         assert!([first, second, third].iter().flat_map(|keys| &keys[1..]).all(|secret| !shown.contains(secret)));
     });
 }

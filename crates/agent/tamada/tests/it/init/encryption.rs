@@ -41,7 +41,11 @@ fn a_new_repository_is_encrypted_and_restored_only_with_the_passphrase() {
         doctor_reports(&hosts, "passphrase-unconfirmed", false);
         let commands =
             "for command in 'show-config --effective' export events 'backups -f json'; do tamadactl $command; done";
-        assert!(![report, hosts.succeeds(0, commands), hosts.cluster.log(0)].concat().contains(&passphrase));
+        assert!(
+            ![report, hosts.succeeds(0, commands), hosts.cluster.log(0), hosts.cluster.postgres_log(0)]
+                .concat()
+                .contains(&passphrase)
+        );
         let files = hosts
             .succeeds(0, &format!("grep -rlF {passphrase} postgresql {repo} {}", hosts.cluster.data_dir(0).display()));
         assert!(files.lines().all(|file| file.starts_with("postgresql/main/pgbackrest-main-db1/")), "{files}");

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use tamada_model::{Cluster, FastFailover, MemberName, SyncNames, SyncState};
+use tamada_model::{Cluster, FastFailover, MemberName, Role, SyncNames, SyncState};
 
 use crate::rules::upgrade;
 use crate::types::decision::Note;
@@ -19,10 +19,9 @@ const STALL_TIME: Duration = Duration::from_secs(1);
 /// Empties the key, and then the parameter. A query that fails only briefly changes nothing.
 pub(super) fn next_step(view: &View<'_>, cluster: &Cluster) -> Option<SyncStep> {
     let (key, state) = (own_key(view, cluster)?, &view.state.sync);
-    let parameter_lacks_standbys = match state.proof.names() {
-        Some(names) => running(cluster, &names.names) < names.count as usize,
-        None => key.standbys.is_empty(),
-    };
+    let lacks_standbys = |names: &SyncNames| running(cluster, &names.names) < names.count as usize;
+    let parameter_lacks_standbys = state.proof.names().map_or(key.standbys.is_empty(), lacks_standbys)
+        || state.names_requested.as_ref().is_some_and(|(names, _)| lacks_standbys(names));
     if !parameter_lacks_standbys && !commits_wait(view, cluster)
         || view.now.mono.since(state.query_fails_since?) < view.settings.ttl / 4
         || view.settings.synchronous_mode_strict
@@ -53,9 +52,14 @@ pub fn commits_wait(view: &View<'_>, cluster: &Cluster) -> bool {
     })
 }
 
+/// A promotion that has not ended may fail, and the standbys must then still be electable.
 fn own_key<'c>(view: &View<'_>, cluster: &'c Cluster) -> Option<&'c SyncState> {
     let key = super::active(view.settings, cluster)?;
-    (view.is_primary() && key.leader.as_ref() == Some(&view.me.name) && !cluster.is_sync_outdated()).then_some(key)
+    (view.is_primary()
+        && view.role() == Role::Primary
+        && key.leader.as_ref() == Some(&view.me.name)
+        && !cluster.is_sync_outdated())
+    .then_some(key)
 }
 
 fn running<'n>(cluster: &Cluster, names: impl IntoIterator<Item = &'n MemberName>) -> usize {

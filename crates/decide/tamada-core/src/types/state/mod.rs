@@ -320,6 +320,16 @@ pub struct SyncReplicationState {
     pub bypassed: Option<Bypass>,
 }
 
+impl SyncReplicationState {
+    /// Without probes, the value may come and go unseen, and commits would not have waited meanwhile.
+    fn on_names_requested(&mut self, names: &SyncNames, now: Mono) {
+        self.names_requested = Some((names.clone(), now));
+        if self.query_fails_since.is_some() {
+            self.proof = Proof::default();
+        }
+    }
+}
+
 /// How commits were acknowledged without the standbys in `/sync`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Bypass {
@@ -702,7 +712,7 @@ impl AgentState {
                 self.exit.shutting_down = true;
                 self.exit.with_failure = true;
             }
-            StateUpdate::SyncNamesRequested(names) => self.sync.names_requested = Some((names.clone(), now.mono)),
+            StateUpdate::SyncNamesRequested(names) => self.sync.on_names_requested(names, now.mono),
             StateUpdate::AnnounceSlotRestart(announces) => self.slot_restart.announced = announces.then_some(now.mono),
             StateUpdate::CopyingSlots => {
                 if self.slot_restart.announced.is_some() {

@@ -74,7 +74,8 @@ impl Rig {
                 }
                 script += &format!("exec \"$@\" 2>'{}'", reader.path.display());
                 let shell = ["sh", "-ec", &script, "sh"].map(str::to_owned);
-                let settings = granted.iter().flat_map(|setting| setting.command());
+                let settings = granted.iter().filter(|it| it.capability().is_none()).flat_map(|it| it.command());
+                hosts.cluster.members[host].capabilities = granted.iter().filter_map(|it| it.capability()).collect();
                 hosts.cluster.members[host].prepare = shell.into_iter().chain(settings).collect();
             }
             let pair = Pair::start_with(hosts, |hosts, host, text| edit(hosts, host, on_disks(hosts, host, &text)));

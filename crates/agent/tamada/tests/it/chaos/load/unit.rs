@@ -34,16 +34,25 @@ impl Setting {
         command.split(' ').map(str::to_owned).collect()
     }
 
-    /// Tries the setting. Root needs `CAP_SYS_RESOURCE` for each, and its control group may forbid real-time priority.
+    /// Root needs `CAP_SYS_RESOURCE` to raise a limit. Without it, this capability lets the agent do the same.
+    pub fn capability(self) -> Option<&'static str> {
+        let name = match self {
+            Self::LockedMemory => "+ipc_lock",
+            Self::Priority => "+sys_nice",
+            Self::OomScore => return None,
+        };
+        let setpriv = ["setpriv", "--inh-caps", name, "--ambient-caps", name].map(str::to_owned);
+        (!self.works(&self.command()) && self.works(&setpriv)).then_some(name)
+    }
+
     pub fn is_granted(self) -> bool {
-        let words = self.command();
+        self.works(&self.command()) || self.capability().is_some()
+    }
+
+    /// A control group may forbid real-time priority.
+    fn works(self, command: &[String]) -> bool {
         let probe: &[&str] = if self == Self::Priority { &["chrt", "--rr", "1", "true"] } else { &["true"] };
-        Command::new(&words[0])
-            .args(&words[1..])
-            .args(probe)
-            .output()
-            .expect("util-linux is installed")
-            .status
-            .success()
+        let output = Command::new(&command[0]).args(&command[1..]).args(probe).output();
+        output.expect("util-linux is installed").status.success()
     }
 }
