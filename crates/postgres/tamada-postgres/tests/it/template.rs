@@ -15,7 +15,7 @@ use tamada_model::*;
 use crate::node::{Node, THIS_PROGRAM, become_postgres, bin_dir, fast_stop};
 
 const NAME: &str = "tamada-it-template-";
-/// No test of another build still runs after that long.
+/// A template that has not been used for that long belongs to a run that has ended.
 const OLD: Duration = Duration::from_secs(3600);
 
 pub async fn copy_to(data_dir: &Path) {
@@ -25,6 +25,7 @@ pub async fn copy_to(data_dir: &Path) {
     // The first process creates the template while the others wait. The lock is released when its process exits.
     let lock = File::open(&place).unwrap();
     lock.lock().unwrap();
+    lock.set_modified(std::time::SystemTime::now()).unwrap();
     let template = place.join("data");
     if !template.exists() {
         remove_old_templates(&place);
