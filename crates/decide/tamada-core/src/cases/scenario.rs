@@ -412,12 +412,7 @@ impl Scenario {
             Effect::GuardAtMost(_) => {}
             Effect::StartTask(_, task) => self.emit(format!("begins the {}", task.text())),
             Effect::DismissLostLock(_) => self.emit("stops waiting for the vanished lock".to_owned()),
-            Effect::ExtendLease(lease) => {
-                let is_granted =
-                    self.voters_answer && self.fixture.cluster.leader_name() == Some(&self.fixture.me.name);
-                self.emit(format!("extends the lease: {}", if is_granted { "done" } else { "no majority" }));
-                return is_granted.then_some(Event::LeaseExtended(lease));
-            }
+            Effect::ExtendLease(lease) => return self.extend(lease),
             Effect::GiveUpLease => self.emit("gives up the rest of its lease".to_owned()),
             Effect::Reply(_, reply) => {
                 self.emit(format!("replies {}: {}", reply.status, body(reply.body)));
@@ -447,6 +442,12 @@ impl Scenario {
             }
         }
         None
+    }
+
+    fn extend(&mut self, lease: crate::HeldLease) -> Option<Event> {
+        let is_granted = self.voters_answer && self.fixture.cluster.leader_name() == Some(&self.fixture.me.name);
+        self.emit(format!("extends the lease: {}", if is_granted { "done" } else { "no majority" }));
+        is_granted.then_some(Event::LeaseExtended(lease))
     }
 
     fn check_report(&mut self, report: &tamada_model::Report) {

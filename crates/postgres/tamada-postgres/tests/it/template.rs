@@ -25,7 +25,7 @@ pub async fn copy_to(data_dir: &Path) {
     // The first process creates the template while the others wait. The lock is released when its process exits.
     let lock = File::open(&place).unwrap();
     lock.lock().unwrap();
-    lock.set_modified(std::time::SystemTime::now()).unwrap();
+    assert!(Command::new("touch").arg(&place).status().unwrap().success());
     let template = place.join("data");
     if !template.exists() {
         remove_old_templates(&place);

@@ -404,7 +404,7 @@ fn members_that_are_missing_cut_off_or_not_streaming_are_found() {
     assert_eq!(unlocked, ["critical no-leader", "critical other-primary", "unknown not-checked"]);
     assert_eq!(findings(|case| case.diagnosed(1).facts.guard = Some("failed".to_owned())), ["warning guard-failed"]);
     let unprotected = |case: &mut Case| {
-        case.diagnosed(1).host.as_mut().unwrap().missing_protections = vec!["LimitRTPRIO=2".to_owned()];
+        case.diagnosed(1).facts.host.as_mut().unwrap().missing_protections = vec!["LimitRTPRIO=2".to_owned()];
     };
     assert_eq!(findings(unprotected), ["note agent-unprotected"]);
     let mut case = Case::healthy();
