@@ -3,6 +3,7 @@
 mod availability;
 mod events;
 mod health;
+mod hosts;
 mod integrity;
 mod links;
 mod preconditions;
@@ -403,10 +404,6 @@ fn members_that_are_missing_cut_off_or_not_streaming_are_found() {
     let unlocked = findings(|case| case.cluster().keys.leader = None);
     assert_eq!(unlocked, ["critical no-leader", "critical other-primary", "unknown not-checked"]);
     assert_eq!(findings(|case| case.diagnosed(1).facts.guard = Some("failed".to_owned())), ["warning guard-failed"]);
-    let unprotected = |case: &mut Case| {
-        case.diagnosed(1).facts.host.as_mut().unwrap().missing_protections = vec!["LimitRTPRIO=2".to_owned()];
-    };
-    assert_eq!(findings(unprotected), ["note agent-unprotected"]);
     let mut case = Case::healthy();
     case.diagnosed(1).facts.peers[2].postgres_error = Some("refused".to_owned());
     assert_eq!(case.message("network"), "b cannot reach PostgreSQL of c: refused");
@@ -548,17 +545,6 @@ fn a_warning_of_the_leader_is_critical_if_clients_cannot_write() {
 }
 
 #[test]
-fn delay_is_not_taken_for_clock_skew() {
-    let mut case = Case::healthy();
-    let slow = case.diagnosed(1);
-    (slow.facts.received_at, slow.facts.sent_at, slow.answered_at) = (at(3), at(5), at(5));
-    assert_eq!(case.findings(), NONE);
-    let late = case.diagnosed(2);
-    (late.facts.received_at, late.facts.sent_at) = (at(-4), at(-4));
-    assert!(case.message("clocks").ends_with("is at least 4.0 s ahead of that of c"));
-}
-
-#[test]
 fn data_that_is_set_aside_is_named_with_its_tablespaces() {
     let mut case = Case::healthy();
     let (data_dir, tablespaces) = ("/data.set-aside.1".to_owned(), vec!["/ssd.set-aside.1".to_owned()]);
@@ -581,32 +567,6 @@ fn a_name_from_the_dcs_is_one_word_of_a_hint() {
     case.cluster().members[1].name = "b; c".into();
     case.diagnosed(1).facts.reads_dcs = false;
     assert_eq!(case.hint(Code::DcsUnreachableFromMember), "tamadactl why main 'b; c'");
-}
-
-#[test]
-fn disks_and_certificates_have_two_thresholds() {
-    let disk = |used_bytes: u64| {
-        let space = Ok(Space { used_bytes, free_bytes: 100 - used_bytes, inodes: None });
-        findings(|case| {
-            case.host(1).volumes.push(Volume { path: "/data".to_owned(), space, contents: None, growth: Vec::new() })
-        })
-    };
-    assert_eq!([89, 90, 97].map(|used| disk(used).concat()), ["", "warning disk-space-low", "critical disk-space-low"]);
-    let valid = |valid_from, expires_at| {
-        let (setting, file) = ("raft.cert".to_owned(), "a.crt".to_owned());
-        let certificate = Certificate { setting, file, expires_at, valid_from, authority: None };
-        findings(|case| case.host(1).certificates.push(certificate)).concat()
-    };
-    for (lifetime, first_day) in [(1825, 182), (365, 36), (90, 20)] {
-        let warnings =
-            [first_day + 1, first_day].map(|left| valid(Some(at((left - lifetime) * DAY)), Ok(at(left * DAY))));
-        assert_eq!(warnings, ["", "warning certificate-expiring"], "{lifetime}");
-    }
-    let certificate = |expires_at| valid(None, expires_at);
-    let expected =
-        ["", "warning certificate-expiring", "critical certificate-expiring", "critical certificate-expiring"];
-    assert_eq!([21, 20, 2, -1].map(|days| certificate(Ok(at(days * DAY)))), expected);
-    assert_eq!(certificate(Err("no such file".to_owned())), "warning certificate-unreadable");
 }
 
 #[test]
