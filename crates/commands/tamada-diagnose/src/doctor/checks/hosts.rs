@@ -46,9 +46,9 @@ pub fn fencing(input: &Input<'_>, findings: &mut Findings) -> String {
     let members = input.each(findings, |member| Ok((member.facts.guard.as_deref(), host(member)?)));
     for (name, (guard, Host { watchdog, missing_protections, .. })) in members {
         if !missing_protections.is_empty() {
-            let message = format!("the agent of {name} competes with PostgreSQL: under overload its lease can run out");
-            let hint = format!("give its systemd unit {}, and restart it", missing_protections.join(", "));
-            findings.add(Severity::Note, Code::AgentUnprotected, message).on(name).hint(hint);
+            let missing = missing_protections.join(", ");
+            let message = format!("overload can end the lease of {name}, whose agent runs without systemd's {missing}");
+            findings.add(Severity::Note, Code::AgentUnprotected, message).on(name);
         }
         let has_watchdog = watchdog.as_ref().is_some_and(|watchdog| watchdog.problem.is_none());
         if guard == Some(GuardStatus::Failed.text()) {
