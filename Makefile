@@ -8,7 +8,7 @@
 #   make dist          the .deb and .rpm packages and a tarball, in target/dist; DIST_ARCH=arm64 builds for that
 #   make docs          the manual as a book, in target/book
 #   make bench         Tamada beside Patroni, for under two hours; writes the figures of the manual and the README
-#   make chaos         real clusters under faults, for twenty minutes; SCENARIO=14 runs only that one;
+#   make chaos         real clusters under faults, for half an hour; SCENARIO=14 runs only that one;
 #                      SCENARIO=random mixes faults at random: MINUTES=5, SYNC=off|on|quorum, STRICT=1, FAST=1, SEED=1;
 #                      SCENARIO=life lets all operations meet, for about an hour: SEED=1, JOBS=3, LIFE='three backup+pitr';
 #                      SCENARIO=links mixes short outages and poor links: MINUTES=5, SEED=1; SCENARIO=timeouts measures them;
