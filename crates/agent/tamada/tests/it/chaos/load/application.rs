@@ -83,8 +83,15 @@ pub fn open(cluster: &TestCluster, host: usize) -> Session {
     cluster.client_machine().block_on(async move { Session::connect(&config).await }).expect("the server admits it")
 }
 
-/// A backend that computes does not notice that its client has gone.
+/// A backend that computes does not notice that its client has gone. Procedures get a signal first, because no login
+/// completes while they take snapshots.
 pub fn terminate_sessions(cluster: &TestCluster, host: usize) {
+    let runs_procedure = |pid: &u32| {
+        let title = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+        title.trim_end_matches([' ', '\0']).ends_with(" DO")
+    };
+    let backends = cluster.postmaster(host).into_iter().flat_map(crate::processes::children);
+    backends.filter(runs_procedure).for_each(|pid| crate::cluster::signal(pid, rustix::process::Signal::TERM));
     let terminate = "select count(pg_terminate_backend(pid)) from pg_stat_activity where application_name = 'load'";
     wait("the load's backends have ended", || cluster.sql(host, terminate).ok().filter(|count| count == "0"));
 }
