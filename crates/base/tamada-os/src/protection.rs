@@ -112,12 +112,12 @@ pub fn withhold_from(command: &mut Command) {
     withhold_limits_from(command);
     if of_agent().is_some_and(|it| it.is_last_to_be_killed) {
         let reset = || {
-            let file = rustix::fs::open(c"/proc/self/oom_score_adj", OFlags::WRONLY | OFlags::CLOEXEC, Mode::empty());
+            let file = rustix::fs::open(OOM_SCORE_FILE, OFlags::WRONLY | OFlags::CLOEXEC, Mode::empty());
             // A program with the agent's score is better than none.
             let _ = file.and_then(|file| rustix::io::write(file, b"0"));
             Ok(())
         };
-        // SAFETY: between fork and exec, this makes only system calls.
+        // SAFETY: between fork and exec, this makes only system calls; so short a path is converted on the stack.
         unsafe { command.pre_exec(reset) };
     }
 }

@@ -15,7 +15,7 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::process::{Child, Command};
 
 use crate::group::ProcessGroup;
-use crate::{file_limit, foreign_variables, secrets, table};
+use crate::{foreign_variables, table};
 
 /// How long a cancelled program may take to clean up.
 const GRACE: Duration = Duration::from_secs(10);
@@ -86,16 +86,9 @@ pub fn shell_in(directory: &Path, line: &str) -> Command {
     shell
 }
 
-/// Keeps the agent's passwords, its protection and its raised limit on open files from the program.
-pub fn isolate(command: &mut Command) -> &mut Command {
-    file_limit::restore_in(command.as_std_mut());
-    tamada_os::protection::withhold_from(command.as_std_mut());
-    secrets::hide_from(command)
-}
-
 /// Runs a short program and collects its output. It is killed at the timeout.
 pub async fn output(mut command: Command, timeout: Duration) -> Result<Output, ChildError> {
-    isolate(&mut command).stdout(Stdio::piped()).stderr(Stdio::piped());
+    command.stdout(Stdio::piped()).stderr(Stdio::piped());
     let name = name(&command);
     let run = async {
         let (child, group) = ProcessGroup::spawn(command).await?;
@@ -179,7 +172,7 @@ pub(crate) async fn with_pipes<T>(ended: impl Future<Output = T>, pipes: impl Fu
 
 /// Also returns the program's name.
 async fn spawn(
-    mut command: Command,
+    command: Command,
     cancel: &impl Interrupt,
     started: impl FnOnce(i32),
 ) -> Result<(Child, ProcessGroup, String), ChildError> {
@@ -187,7 +180,6 @@ async fn spawn(
         return Err(ChildError::Cancelled);
     }
     let tool = name(&command);
-    isolate(&mut command);
     let spawned = ProcessGroup::spawn(command).await;
     let (child, group) = spawned.map_err(|source| ChildError::NotRun { tool: tool.clone(), source })?;
     started(group.id);

@@ -8,31 +8,23 @@
 //! host on which commits pile up may have no task or descriptor left.
 
 use std::any::Any;
-use std::collections::VecDeque;
 use std::fs::File;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Condvar, LazyLock, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tamada_os::locked;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
+use crate::pool::{Pool, Size, Task};
+
 const KEPT_THREADS: usize = 4;
 const SPARE_DESCRIPTORS: usize = 8;
 
-static POOL: LazyLock<Mutex<Pool>> = LazyLock::new(Mutex::default);
+static POOL: Pool = Pool::new("disk", Size { least: KEPT_THREADS, kept: KEPT_THREADS, most: usize::MAX });
 /// Apart from the pool, whose lock the main thread takes: a worker may lose its CPU while it opens these.
 static SPARE: Mutex<Vec<File>> = Mutex::new(Vec::new());
-static HAS_TASK: Condvar = Condvar::new();
-
-#[derive(Default)]
-struct Pool {
-    /// Tasks wait here for longer than a moment only while no thread can be started.
-    queue: VecDeque<Task>,
-    threads: usize,
-    busy: usize,
-}
 
 /// Why an operation has no result.
 #[derive(Debug, thiserror::Error)]
@@ -54,8 +46,6 @@ pub struct ThreadLimit(Arc<Semaphore>);
 pub struct Turn {
     _permit: OwnedSemaphorePermit,
 }
-
-type Task = Box<dyn FnOnce() + Send>;
 
 /// An operation without its type. Hundreds of operations thus share one compiled copy of the code that waits for them.
 pub type Work = Box<dyn FnOnce() -> Output + Send>;
@@ -133,12 +123,12 @@ impl Turn {
     }
 }
 
-/// Uses a thread of its own instead of Tokio's blocking pool.
+/// Runs an operation whose caller limits the wait.
 ///
-/// That pool can be exhausted: when the DCS and DNS are both down, the host name lookups for failsafe requests hang in
-/// it. A disk probe would then find no thread, and a healthy primary would be stopped because its data seems
-/// unreadable.
-pub fn run_on_new_thread<T: Send + 'static>(
+/// Tokio's blocking pool would not do, because it can be exhausted: when the DCS and DNS are both down, the host name
+/// lookups for failsafe requests hang in it. A disk probe would then find no thread, and a healthy primary would be
+/// stopped because its data seems unreadable.
+pub fn run_without_timeout<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> impl Future<Output = Result<T, DiskError>> {
     erased(work, run_on_pool)
@@ -148,41 +138,15 @@ async fn within(timeout: Duration, run: impl Future<Output = Result<Output, Disk
     tokio::time::timeout(timeout, run).await.unwrap_or(Err(DiskError::TimedOut(timeout)))
 }
 
-/// Gives the task to an idle thread, or to a new one. If the host refuses that, it waits for a busy one.
 fn spawn(task: Task) -> Result<(), DiskError> {
-    let mut pool = locked(&POOL);
-    while pool.threads < KEPT_THREADS.max(pool.busy + pool.queue.len() + 1) {
-        // Ends when it is idle and not one of the kept ones.
-        match std::thread::Builder::new().name("disk".into()).stack_size(256 * 1024).spawn(serve) {
-            Ok(_) => pool.threads += 1,
-            Err(error) if pool.threads == 0 => return Err(DiskError::Thread(error)),
-            Err(_) => break,
-        }
-    }
-    pool.queue.push_back(task);
-    HAS_TASK.notify_one();
-    Ok(())
-}
-
-fn serve() {
-    let mut pool = locked(&POOL);
-    while pool.threads <= KEPT_THREADS || !pool.queue.is_empty() {
-        let Some(task) = pool.queue.pop_front() else {
-            pool = HAS_TASK.wait(pool).unwrap_or_else(PoisonError::into_inner);
-            continue;
-        };
-        pool.busy += 1;
-        drop(pool);
+    let with_descriptors = move || {
         free_descriptors();
-        // The panic hook has reported a detached task's panic.
-        let _ = catch_unwind(AssertUnwindSafe(task));
-        if locked(&POOL).busy == 1 {
+        task();
+        if POOL.running_tasks() == 1 {
             reserve_descriptors();
         }
-        pool = locked(&POOL);
-        pool.busy -= 1;
-    }
-    pool.threads -= 1;
+    };
+    POOL.submit(Box::new(with_descriptors)).map_err(DiskError::Thread)
 }
 
 fn open_null() -> Option<File> {

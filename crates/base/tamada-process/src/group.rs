@@ -21,7 +21,9 @@ pub struct ProcessGroup {
 }
 
 impl ProcessGroup {
+    /// Isolates the program as [`spawner::spawn`] does. The killer keeps the agent's OOM score.
     pub async fn spawn(mut command: Command) -> io::Result<(Child, Self)> {
+        spawner::isolate(&mut command);
         spawner::run(move || Self::spawn_here(&mut command)).await
     }
 

@@ -41,9 +41,9 @@ pub async fn run<L>(
     deadline: impl Fn(&L) -> Option<Mono>,
 ) -> io::Result<Output> {
     let mut command = Command::new("/proc/self/exe");
-    child::isolate(&mut command).arg0("tamada").args([COMMAND, line]).envs(variables).process_group(0);
+    command.arg0("tamada").args([COMMAND, line]).envs(variables).process_group(0);
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut supervisor = crate::spawner::run(move || command.spawn()).await?;
+    let mut supervisor = crate::spawner::spawn(command).await?;
     let mut input = supervisor.stdin.take().ok_or(io::ErrorKind::BrokenPipe)?;
     let (out, err) = (supervisor.stdout.take(), supervisor.stderr.take());
     let extending = async move {

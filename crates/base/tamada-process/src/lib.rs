@@ -15,6 +15,7 @@ pub mod installed;
 pub mod leased;
 pub mod pasteable;
 pub mod pid_1;
+mod pool;
 pub mod runner;
 mod secrets;
 pub mod shell;

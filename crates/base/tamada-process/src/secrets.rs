@@ -6,13 +6,12 @@
 use tokio::process::Command;
 
 /// Removes every inherited variable that holds a secret of the agent.
-pub(crate) fn hide_from(command: &mut Command) -> &mut Command {
+pub(crate) fn hide_from(command: &mut Command) {
     for (name, value) in std::env::vars_os() {
         if is_secret(&name.to_string_lossy(), &value.to_string_lossy()) {
             command.env_remove(name);
         }
     }
-    command
 }
 
 fn is_secret(name: &str, value: &str) -> bool {

@@ -31,7 +31,7 @@ pub async fn run_shell(
     limit: Duration,
 ) -> Result<(), ShellError> {
     let mut shell = Command::new("/bin/sh");
-    child::isolate(&mut shell).args(["-c", line]).envs(environment).kill_on_drop(true);
+    shell.args(["-c", line]).envs(environment).kill_on_drop(true);
     shell.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
     let (mut shell, group) = ProcessGroup::spawn(shell).await?;
     let (pipes, mut stderr) = (shell.stdin.take().zip(shell.stderr.take()), Vec::new());

@@ -1,40 +1,95 @@
-//! Starts programs on a thread of its own.
+//! Starts programs on other threads than the caller's.
 //!
 //! A spawn returns only when the child has had a CPU and has read its program from the disk. On a busy host that takes
-//! seconds, which the thread that renews the lease does not have. The thread never ends, because a child's parent-death
-//! signal follows the thread that has started it.
+//! seconds, which the thread that renews the lease does not have, and on a hung disk it never returns.
 
 use std::io;
-use std::sync::{Mutex, mpsc};
+use std::time::Duration;
 
-use tamada_os::locked;
+use tokio::process::{Child, Command};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
-type Job = Box<dyn FnOnce() + Send>;
+use crate::pool::{Pool, Size};
+use crate::{file_limit, secrets};
 
-static JOBS: Mutex<Option<mpsc::Sender<Job>>> = Mutex::new(None);
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// Bounds the processes that a hung disk can collect.
+const THREADS: usize = 16;
+
+/// No thread ends, because a child's parent-death signal follows the thread that has started it.
+static POOL: Pool = Pool::new("spawner", Size { least: 1, kept: THREADS, most: THREADS });
+
+/// Starts a program without the agent's passwords, its protection and its raised limit on open files.
+pub async fn spawn(mut command: Command) -> io::Result<Child> {
+    isolate(&mut command);
+    spawn_unisolated(command).await
+}
+
+/// For the guard, which needs the agent's protection.
+pub async fn spawn_unisolated(mut command: Command) -> io::Result<Child> {
+    let mut started = run(move || command.spawn().map(|child| Unclaimed(Some(child)))).await?;
+    Ok(started.0.take().expect("it is claimed only here"))
+}
+
+/// Kills a program that starts after its caller has given up. A callback would otherwise act on a former role.
+struct Unclaimed(Option<Child>);
+
+impl Drop for Unclaimed {
+    fn drop(&mut self) {
+        // It may have exited already.
+        let _ = self.0.as_mut().map(Child::start_kill);
+    }
+}
+
+pub(crate) fn isolate(command: &mut Command) {
+    file_limit::restore_in(command.as_std_mut());
+    tamada_os::protection::withhold_from(command.as_std_mut());
+    secrets::hide_from(command);
+}
 
 /// Runs `spawn` within the caller's runtime. If the caller has given up, its result is dropped.
-pub async fn run<T: Send + 'static>(spawn: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+pub(crate) async fn run<T: Send + 'static>(spawn: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
     let (runtime, (done, result)) = (Handle::current(), oneshot::channel());
-    submit(Box::new(move || {
+    POOL.submit(Box::new(move || {
         let _inside = runtime.enter();
         if !done.is_closed() {
             drop(done.send(spawn()));
         }
     }))?;
-    result.await.map_err(io::Error::other)?
+    let hangs = || format!("it has not started within {} s; the disk with the program may hang", TIMEOUT.as_secs());
+    let result =
+        tokio::time::timeout(TIMEOUT, result).await.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, hangs()));
+    result?.map_err(io::Error::other)?
 }
 
-fn submit(job: Job) -> io::Result<()> {
-    let mut jobs = locked(&JOBS);
-    if let Some(sender) = &*jobs {
-        return sender.send(job).map_err(|_| io::Error::other("the thread that starts programs has ended"));
+#[cfg(test)]
+mod tests {
+    use std::io::{Read as _, Write as _};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_start_that_hangs_times_out_holds_up_no_other_and_is_killed_when_it_ends() {
+        let ((mut gate, mut opener), (mut output, writer)) = (io::pipe().unwrap(), io::pipe().unwrap());
+        let mut has_forked = writer.try_clone().unwrap();
+        let mut hanging = Command::new("sleep");
+        hanging.arg("600").stdout(writer);
+        // SAFETY: between fork and exec, this makes only system calls.
+        unsafe { hanging.pre_exec(move || has_forked.write_all(&[0]).and_then(|()| gate.read_exact(&mut [0]))) };
+        let hanging = tokio::spawn(spawn(hanging));
+        tokio::task::yield_now().await;
+        output.read_exact(&mut [0]).unwrap();
+
+        let other = spawn(Command::new("true")).await;
+        tokio::time::pause();
+        let hanging = hanging.await;
+        opener.write_all(&[0]).unwrap();
+        assert!(other.unwrap().wait().await.unwrap().success());
+        assert_eq!(hanging.unwrap().unwrap_err().kind(), io::ErrorKind::TimedOut);
+
+        let (ended, has_ended) = std::sync::mpsc::channel();
+        std::thread::spawn(move || ended.send(output.read_to_end(&mut Vec::new())));
+        has_ended.recv_timeout(TIMEOUT).expect("the late program is killed").unwrap();
     }
-    let (sender, queue) = mpsc::channel::<Job>();
-    let thread = std::thread::Builder::new().name("spawner".to_owned()).stack_size(256 * 1024);
-    thread.spawn(move || [job].into_iter().chain(queue).for_each(|job| job()))?;
-    *jobs = Some(sender);
-    Ok(())
 }

@@ -218,7 +218,8 @@ impl Holder {
         // The running binary, even if its file has been replaced since. Ctrl-C must not reach the holder.
         let mut command = Command::new("/proc/self/exe");
         command.arg0("tamada").arg(holder::COMMAND).process_group(0);
-        let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
+        let mut process = tamada_process::spawner::spawn(command).await?;
         let replies = BufReader::new(process.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?).lines();
         let commands = process.stdin.take();
         let mut holder = Self { commands, replies, held: BTreeSet::new(), settled: Settled::default() };

@@ -12,7 +12,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tamada_model::{Role, Wait};
 use tamada_os::locked;
 use tamada_process::runner::Runner;
-use tamada_process::{child, shell_words, table};
+use tamada_process::{child, shell_words, spawner, table};
 use tokio::process::{Child, Command};
 use tokio::sync::Notify;
 
@@ -171,8 +171,8 @@ impl Queue {
 async fn start(argv: Vec<String>) -> Option<(Child, Vec<String>)> {
     let (program, rest) = argv.split_first()?;
     let mut command = Command::new(program);
-    child::isolate(&mut command).args(rest).stdin(Stdio::null());
-    match tamada_process::spawner::run(move || command.spawn()).await {
+    command.args(rest).stdin(Stdio::null());
+    match spawner::spawn(command).await {
         Ok(child) => Some((child, argv)),
         Err(error) => {
             tracing::error!("Failed to execute {argv:?}: {error}");

@@ -194,7 +194,8 @@ impl Supervisor {
     async fn start(&self) -> Result<Guard, String> {
         let text = |error: std::io::Error| format!("it could not be started: {error}");
         let data_dir = self.channel.borrow().data_dir.clone();
-        let mut starting = self.command(&data_dir).map_err(text)?.spawn().map_err(text)?;
+        let command = self.command(&data_dir).map_err(text)?;
+        let mut starting = tamada_process::spawner::spawn_unisolated(command).await.map_err(text)?;
         let mut output_text = Vec::new();
         let reading = async {
             if let Some(output) = &mut starting.stdout {

@@ -98,7 +98,7 @@ impl Server {
         let mut command = child::command(&own.tools().path(Tool::Postgres));
         command.arg("-D").arg(own.data_dir()).args(recovery_log::SERVER_OPTIONS).env_remove("PG_OOM_ADJUST_FILE");
         launch::environment(command.as_std_mut(), None);
-        child::isolate(&mut command).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let spawned = ProcessGroup::spawn(command).await;
         let (mut child, group) = spawned.map_err(|source| PgError::NotRun { tool: "postgres".to_owned(), source })?;
         // When memory runs out, the kernel should kill the copy first. Some containers forbid the change.

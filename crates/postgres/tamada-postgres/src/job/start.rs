@@ -239,6 +239,7 @@ impl Postgres {
         }
         launch.stderr = launch.stderr.or_else(|| self.0.stalls.crash_output(log_file.as_ref())).or(log_file);
         let program = launch.program.display().to_string();
+        // This blocks the main thread, so that no fence can come between the commit and the postmaster that it must find.
         let pid = launch::launch(&launch).map_err(|source| PgError::NotRun { tool: program, source })?;
         tracing::info!("postmaster pid={pid}");
         let started = table::stat(pid).and_then(|stat| table::created_at(&stat)).unwrap_or_default();
