@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, OptionFuture};
 use tamada_api::client::Client;
 use tamada_core::{Command, DcsWrite, Effect, Event, Exit, JobId, Note, NoteLevel, PeerQuery, RequestId};
@@ -119,14 +120,8 @@ impl Executor {
                 });
             }
             Effect::ExtendLease(lease) => {
-                let (dcs, events) = (self.dcs.clone(), self.events.clone());
-                // Ends with the lease at the latest.
-                tokio::spawn(async move {
-                    if dcs.extend_leader(lease.ttl).await {
-                        // The receiver is gone only when the process is about to end.
-                        let _ = events.send(Event::LeaseExtended(lease)).await;
-                    }
-                });
+                let dcs = self.dcs.clone();
+                self.spawn(async move { dcs.extend_leader(lease.ttl).await.then_some(Event::LeaseExtended(lease)) });
             }
             Effect::Watch(hosts) => self.watched.set(hosts, &self.dcs),
             Effect::DismissLostLock(lost) => self.dcs.dismiss_lost_lock(&lost),
@@ -168,7 +163,8 @@ impl Executor {
         None
     }
 
-    fn spawn(&self, work: impl Future<Output = Event> + Send + 'static) {
+    fn spawn(&self, work: impl Future<Output: Into<Option<Event>>> + Send + 'static) {
+        let work = work.map(Into::into);
         // Ends with the effect. A panic ends the agent.
         tokio::spawn(send_result(self.events.clone(), self.panicked.clone(), Box::pin(work)));
     }
@@ -363,12 +359,14 @@ impl Executor {
 }
 
 /// Runs `work` and sends its event. If `work` panics, notifies `panicked`.
-async fn send_result(events: mpsc::Sender<Event>, panicked: Arc<Notify>, work: BoxFuture<'static, Event>) {
+async fn send_result(events: mpsc::Sender<Event>, panicked: Arc<Notify>, work: BoxFuture<'static, Option<Event>>) {
     let notifier = PanicNotifier(panicked);
     let event = work.await;
     drop(notifier);
-    // The receiver is gone only when the process is about to end.
-    let _ = events.send(event).await;
+    if let Some(event) = event {
+        // The receiver is gone only when the process is about to end.
+        let _ = events.send(event).await;
+    }
 }
 
 struct PanicNotifier(Arc<Notify>);
