@@ -31,10 +31,11 @@ impl Postgres {
             if let Err(error) = crate::storage::recover(&config, &markers) {
                 tracing::error!("could not clean up after an interrupted copy or rewind: {}", error.with_causes());
             }
-            data_dir::scan(&config.data_dir, &markers)
+            (data_dir::scan(&config.data_dir, &markers), bootstrap_record::method(&config))
         };
         match self.0.files.disk.probes.run(TIMEOUT, scan).await {
-            Ok(Files::Present(contents)) => {
+            Ok((Files::Present(contents), method)) => {
+                self.0.data.with(|data| data.scan = Some(((*contents).clone(), method)));
                 self.set_data_major(contents.major);
                 self.warn_of_fixed_target();
                 let unfinished = self.files_quick(|config| Ok(bootstrap_record::unfinished(config))).await;
@@ -48,7 +49,7 @@ impl Postgres {
                     None => self.adopt_stopped(contents.recovery_configured).await,
                 }
             }
-            Ok(Files::Empty | Files::Unreadable(_)) | Err(_) => self.set_role(Role::Uninitialized),
+            Ok((Files::Empty | Files::Unreadable(_), _)) | Err(_) => self.set_role(Role::Uninitialized),
         }
     }
 

@@ -22,13 +22,11 @@ use crate::{PgError, Postgres, bootstrap_record, wal};
 const TIMED_OUT: &str = "timed out";
 
 /// What a scan finds in a data directory that is not empty.
-type Scan = (Contents, Option<BootstrapMethod>);
+pub(crate) type Scan = (Contents, Option<BootstrapMethod>);
 
-/// What one probe leaves for the next. A scan precedes the discovery of its postmaster, so this is no `ServerState`.
+/// What one probe leaves for the next.
 #[derive(Default)]
 pub(crate) struct LastProbe {
-    /// With the pid of the postmaster that ran then. It stands in for a scan that is slow.
-    scan: Option<(i32, Scan)>,
     /// The error of the monitoring query; it is logged when it changes.
     query_error: Option<String>,
     /// Whether a failure of that query was logged as an error, so that its end is logged too.
@@ -154,17 +152,16 @@ impl Postgres {
         match self.0.files.disk.probes.run(timeout, read).await {
             Ok((Files::Present(contents), method, tablespaces, fingerprint)) => {
                 self.record_tablespaces(tablespaces);
-                let pid = contents.pid_file.as_ref().map(|file| file.pid);
                 let scan = (*contents, method);
-                self.0.last_probe.with(|last| last.scan = pid.map(|pid| (pid, scan.clone())));
+                self.0.data.with(|data| data.scan = Some(scan.clone()));
                 (Ok(Some(scan)), Some(fingerprint))
             }
             Ok((Files::Empty, .., fingerprint)) => (Ok(None), Some(fingerprint)),
             Ok((Files::Unreadable(why), .., fingerprint)) => (Err(why), Some(fingerprint)),
             Err(error) => {
-                let running = self.postmaster().map(|postmaster| postmaster.pid);
-                let last = self.0.last_probe.with(|last| last.scan.clone()).filter(|(pid, _)| Some(*pid) == running);
-                (last.map(|(_, scan)| Some(scan)).ok_or(error.to_string()), None)
+                let last = self.0.data.with(|data| data.scan.clone()).zip(self.postmaster());
+                let last = last.filter(|((contents, _), postmaster)| contents.may_describe(postmaster.pid));
+                (last.map(|(scan, _)| Some(scan)).ok_or(error.to_string()), None)
             }
         }
     }

@@ -78,6 +78,8 @@ pub(crate) struct ServerState {
 /// absent for a moment, so nothing here may be needed to keep the data safe.
 #[derive(Default)]
 pub(crate) struct DataState {
+    /// The last one that ended in time. It stands in for a scan that is slow, so a stale one delays a decision.
+    pub scan: Option<crate::probe::Scan>,
     /// From `PG_VERSION`.
     pub major: Option<PgMajor>,
     /// From `pg_control`. If stale, a wrong system identifier is published.

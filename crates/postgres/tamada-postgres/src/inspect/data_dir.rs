@@ -33,6 +33,15 @@ pub(crate) struct Contents {
     pub pid_file: Option<PidFile>,
 }
 
+impl Contents {
+    /// Whether this earlier scan can stand in for one of a running server: it was made under that postmaster, or shows
+    /// no work that has been finished since.
+    pub fn may_describe(&self, postmaster: i32) -> bool {
+        self.pid_file.as_ref().is_some_and(|file| file.pid == postmaster)
+            || !(self.backup_label || self.unfinished_rewind || self.unfinished_restore)
+    }
+}
+
 pub(crate) fn scan(data_dir: &Path, markers: &markers::Markers) -> Files {
     match is_empty(data_dir) {
         Err(error) => Files::Unreadable(error.to_string()),

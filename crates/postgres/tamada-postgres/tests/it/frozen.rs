@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use tamada_model::*;
 use tamada_postgres::ProbeOptions;
 
-use crate::node::{Node, TIMEOUT};
+use crate::node::{Node, TIMEOUT, fast_stop};
 
 /// What a busy machine may add to a timeout. Without the timeout these probes would never end.
 const SLACK: Duration = Duration::from_secs(20);
@@ -104,4 +104,25 @@ async fn probe_of_a_hung_disk_times_out() {
     std::fs::remove_file(&file).unwrap();
     std::fs::write(&file, "15\n").unwrap();
     node.until("it is readable again", |facts| facts.overdue.is_empty() && facts.data.present().is_some()).await;
+}
+
+#[tokio::test]
+async fn the_first_scan_after_a_restart_of_the_server_or_the_agent_may_be_slow() {
+    let node = Node::primary("a").await;
+    assert!(Node::is_primary(&node.probe().await));
+    let before = node.pid();
+    assert_eq!(node.run(Job::Stop(fast_stop())).await, JobEnd::Done);
+    node.probe().await;
+    assert_eq!(node.run(Job::StartPrimary { timeout: TIMEOUT, sync_names: None }).await, JobEnd::Done);
+    assert_ne!(node.pid(), before);
+    let restarted_agent = node.restarted_agent().await;
+
+    let file = node.config.data_dir.join("PG_VERSION");
+    std::fs::remove_file(&file).unwrap();
+    assert!(std::process::Command::new("mkfifo").arg(&file).status().unwrap().success());
+    for postgres in [&node.postgres, &restarted_agent] {
+        let facts = postgres.probe(ProbeOptions { leader_timeline: None, timeout: Duration::from_secs(1) }).await;
+        assert!(matches!(facts.data, DataDir::DataDirInfo(_)), "{:?}", facts.data);
+    }
+    std::fs::write(&file, "").unwrap();
 }
