@@ -18,6 +18,7 @@ use super::members::refused;
 use super::{LocalNode, Node, RETRY_INTERVAL, unreachable};
 use crate::clock::{self, Deadline};
 use crate::consensus::{Batch, StoredMembership, is_majority, may_detach};
+use crate::peers::PeerClient;
 use crate::request::{Failure, Hop, Reply, Request, RequestEnvelope, VoterAnswer};
 use crate::transport::CallError;
 use crate::{Command, Keys, LeaseId};
@@ -74,9 +75,11 @@ impl Node {
             loop {
                 match self.ask_voter(voter, request, membership, deadline).await {
                     Ok(Some(age)) => return Some((voter, age.saturating_sub(clock::boottime() - began))),
-                    // An earlier release does not know the request, and has confirmed no extension.
+                    // An earlier release does not know the request. It can have confirmed an extension only before a
+                    // downgrade.
                     Err(CallError::Refused(_)) if self.knows_extensions(voter) == Some(false) => {
-                        return Some((voter, enough));
+                        let downgraded_at = self.client_of(voter).peer().downgraded_at();
+                        return Some((voter, downgraded_at.map_or(enough, |at| began.saturating_sub(at))));
                     }
                     Ok(None) | Err(_) if self.machine.membership() != *membership => return None,
                     Ok(None) | Err(_) => sleep(RETRY_INTERVAL).await,
@@ -103,9 +106,13 @@ impl Node {
         if membership.log_id().is_none() { Err(unreachable(self.unavailable_reason())) } else { Ok(membership) }
     }
 
+    fn client_of(&self, voter: u64) -> PeerClient {
+        self.peers.of_member(voter, &self.address_of(voter))
+    }
+
     /// By the last handshake with the voter, if there was one.
     fn knows_extensions(&self, voter: u64) -> Option<bool> {
-        let client = self.peers.of_member(voter, &self.address_of(voter));
+        let client = self.client_of(voter);
         let _dials_if_needed = client.peer().is_connected();
         Some(client.peer().peer_identity()?.knows_extensions)
     }
@@ -125,7 +132,7 @@ impl Node {
     ) -> Result<Option<Duration>, CallError> {
         let timeout = deadline.saturating_sub(clock::boottime());
         let envelope = RequestEnvelope { request: request.clone(), timeout, hop: Hop::Last(None) };
-        let response = self.peers.of_member(voter, &self.address_of(voter)).run(&envelope).await?;
+        let response = self.client_of(voter).run(&envelope).await?;
         let Ok(Reply::Voter(answer)) = response else { return Ok(None) };
         Ok((answer.node == voter && answer.membership == membership.log_id().next_index()).then(|| answer.age()))
     }

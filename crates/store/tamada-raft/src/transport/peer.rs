@@ -33,10 +33,19 @@ struct Shared {
 struct LastAttempt {
     /// The identity from the last successful handshake.
     identity: Option<Identity>,
+    downgraded_at: Option<Duration>,
     /// The error of the last attempt. Cleared by a successful one.
     last_error: Option<CallError>,
     /// When the first attempt since the last connection began.
     dialing_since: Option<Duration>,
+}
+
+impl LastAttempt {
+    fn on_handshake(&mut self, peer: Identity) {
+        let is_downgrade = !peer.knows_extensions && self.identity.as_ref().is_some_and(|was| was.knows_extensions);
+        let downgraded_at = is_downgrade.then(clock::boottime).or(self.downgraded_at);
+        *self = Self { identity: Some(peer), downgraded_at, ..Self::default() };
+    }
 }
 
 type Dialed = Result<Arc<Connection>, CallError>;
@@ -121,6 +130,11 @@ impl Peer {
         self.0.last_attempt().identity.clone()
     }
 
+    /// When a handshake last showed that the peer no longer knows extensions.
+    pub fn downgraded_at(&self) -> Option<Duration> {
+        self.0.last_attempt().downgraded_at
+    }
+
     async fn connection(&self, deadline: Deadline) -> Dialed {
         let mut dialing = match self.0.connection_or_dial() {
             Availability::Up(connection) => return Ok(connection),
@@ -169,8 +183,7 @@ impl Shared {
         let dialed = self.dialer.dial(clock::boottime().saturating_sub(since)).await;
         let state = match &dialed {
             Ok(connection) => {
-                *self.last_attempt() =
-                    LastAttempt { identity: Some(connection.peer.clone()), ..LastAttempt::default() };
+                self.last_attempt().on_handshake(connection.peer.clone());
                 State::Up(connection.clone())
             }
             Err(last_error) => {

@@ -63,7 +63,7 @@ impl Drop for Left {
 
 impl Handler for TestHandler {
     fn identity(&self) -> Identity {
-        identity(Role::Voter, self.name)
+        Identity { knows_extensions: self.name == WITH_EXTENSIONS, ..identity(Role::Voter, self.name) }
     }
 
     fn admit(&self, peer: &Identity) -> Result<(), String> {
@@ -115,6 +115,9 @@ impl Handler for TestHandler {
         })
     }
 }
+
+/// A node with another name introduces itself as one of an earlier release.
+pub const WITH_EXTENSIONS: &str = "upgraded:1";
 
 /// A listener. Dropping it closes all its connections.
 pub struct Node {

@@ -57,6 +57,21 @@ async fn a_peer_that_was_restarted_is_found_again() {
 }
 
 #[tokio::test]
+async fn a_downgrade_is_dated_by_its_first_handshake() {
+    let address = format!("127.0.0.1:{}", free_port());
+    let (peer, mut seen) = (peer(&address, &open()), Vec::new());
+    for name in ["earlier:1", super::node::WITH_EXTENSIONS, "earlier:1", "earlier:1"] {
+        let node = Node::start_at(&address, name, &open()).await;
+        tamada_testing::wait_until_async(TIMEOUT, "a handshake", async || peer.call(ECHO, hello(), TIMEOUT).await.ok())
+            .await;
+        seen.push(peer.downgraded_at());
+        peer.disconnect();
+        node.stop().await;
+    }
+    assert!(matches!(seen[..], [None, None, Some(first), Some(later)] if first == later), "{seen:?}");
+}
+
+#[tokio::test]
 async fn black_hole_is_detected() {
     let node = Node::start(&open()).await;
     let proxy = Proxy::to(node.address).await;
