@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use tamada_model::{Cluster, FastFailover, MemberName, Role, SyncNames, SyncState};
+use tamada_model::{Cluster, FastFailover, MemberName, Mono, Role, SyncNames, SyncState};
 
 use crate::rules::upgrade;
 use crate::types::decision::Note;
@@ -31,9 +31,11 @@ pub(super) fn next_step(view: &View<'_>, cluster: &Cluster) -> Option<SyncStep> 
         return None;
     }
     if key.standbys.is_empty() && !state.key_indeterminate {
-        return Some(
-            SyncStep { write: Some(Write::Parameter(SyncNames::off())), notes: Vec::new() }.rate_limited(view),
-        );
+        // No query shows whether the last reload has worked, and each one signals every backend.
+        let is_recent =
+            |(names, at): &(SyncNames, Mono)| names.count == 0 && view.now.mono.since(*at) < view.settings.ttl;
+        let is_due = !state.names_requested.as_ref().is_some_and(is_recent);
+        return Some(SyncStep { write: is_due.then(|| Write::Parameter(SyncNames::off())), notes: Vec::new() });
     }
     let fast_failover = FastFailover { revoked: key.fast_failover.revoked.clone(), ..FastFailover::default() };
     let sync = SyncState { quorum: 0, standbys: Vec::new(), fast_failover, ..key.clone() };
@@ -64,4 +66,48 @@ fn own_key<'c>(view: &View<'_>, cluster: &'c Cluster) -> Option<&'c SyncState> {
 
 fn running<'n>(cluster: &Cluster, names: impl IntoIterator<Item = &'n MemberName>) -> usize {
     names.into_iter().filter(|name| cluster.member(name).is_some_and(candidates::is_eligible)).count()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cases::fixture::Fixture;
+    use crate::cases::parse::live;
+    use crate::types::state::StateUpdate;
+
+    fn probe(fixture: &mut Fixture) {
+        fixture.state.sync.proof.observe(live(&mut fixture.facts));
+    }
+
+    /// A primary whose parameter is in force.
+    fn primary(lines: &[&str]) -> Fixture {
+        let mut fixture = Fixture::default();
+        let base = ["me a: primary tl 1 at 0/5000", "leader: a", "settings: synchronous_mode on"];
+        base.iter().chain(lines).for_each(|line| fixture.apply(line));
+        (0..2).for_each(|_| probe(&mut fixture));
+        assert!(fixture.state.sync.proof.is_in_force());
+        fixture
+    }
+
+    #[test]
+    fn a_parameter_that_is_set_without_a_query_voids_the_proof() {
+        let mut fixture = primary(&["sender b: sync at 0/5000", "commits: wait for b"]);
+        let b = MemberName::new("b");
+        assert!(fixture.state.sync.proof.is_ready(&b));
+        fixture.apply("state: query failed first 10 s ago");
+        fixture.state.apply(&StateUpdate::SyncNamesRequested(SyncNames::off()), fixture.now);
+        // The next answer shows the old value, but commits may not have waited meanwhile.
+        probe(&mut fixture);
+        assert!(!fixture.state.sync.proof.is_ready(&b) && !fixture.state.sync.proof.is_in_force());
+    }
+
+    #[test]
+    fn a_standby_that_was_requested_after_the_last_answer_is_dropped() {
+        let mut fixture = primary(&["sync: a with no standbys", "state: checkpoint done"]);
+        fixture.apply("me a: unreachable role primary");
+        fixture.apply("state: query failed first 10 s ago");
+        fixture.apply("state: sync names requested b");
+        let output = fixture.run();
+        assert!(output.iter().any(|line| line.contains("clear synchronous_standby_names")), "{output:#?}");
+    }
 }
