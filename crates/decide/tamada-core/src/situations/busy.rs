@@ -7,11 +7,12 @@ use std::time::Duration;
 use tamada_model::{Cluster, FailoverKind, Job, Role, StopMode, Wait, WriteOutcome};
 
 use crate::rules::race::{Candidacy, candidacy};
+use crate::rules::slots::is_status_due;
 use crate::rules::switchover::{SuccessorQuery, Successors, find_successors, request_for_now};
 use crate::types::decision::{Decision, Housekeeping, Ineligible, Note, Reason, Step, Verdict};
 use crate::types::lease::LeaseState;
 use crate::types::state::DemotionMode;
-use crate::types::view::{ActiveJob, View};
+use crate::types::view::{ActiveJob, JobView, View};
 
 pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>, work: ActiveJob<'_>) -> Step {
     if work.job.is_stop() {
@@ -41,7 +42,7 @@ pub fn holds_failsafe_lease(view: &View<'_>, cluster: &Cluster) -> bool {
 }
 
 /// Each write costs a flush on every voter.
-const LOCK_WRITE_INTERVAL: Duration = Duration::from_secs(15);
+const LOCK_WRITE_INTERVAL: Duration = Duration::from_secs(30);
 
 pub const LOCK_IS_FREE: &str = "the leader lock has expired and will be taken again";
 
@@ -81,14 +82,15 @@ pub fn renew(view: &View<'_>) -> Option<Renewal> {
     }
 }
 
-/// Extensions write nothing. The `renewal` key still shows other members that the holder is alive, and `/failsafe` must
-/// follow the members.
+/// Extensions write nothing. The `renewal` key still shows other members that the holder is alive, `/failsafe` must
+/// follow the members, and `/status` the position, which a renewal publishes unless a job runs.
 fn is_write_due(view: &View<'_>) -> bool {
-    let has_failsafe_key =
-        view.cluster().and_then(|cluster| cluster.failsafe.as_ref()).is_some_and(|key| !key.is_empty());
-    let is_failsafe = view.settings.failsafe_mode.is_on() || has_failsafe_key;
-    let interval = if is_failsafe { view.settings.loop_wait } else { LOCK_WRITE_INTERVAL };
-    view.state.lease.is_some_and(|lease| lease.requested_at.since(lease.written_at) >= interval)
+    let Some((lease, cluster)) = view.state.lease.zip(view.cluster()) else { return false };
+    let is_failsafe =
+        view.settings.failsafe_mode.is_on() || cluster.failsafe.as_ref().is_some_and(|key| !key.is_empty());
+    let unwritten = lease.requested_at.since(lease.written_at);
+    let has_news = || view.observed.job == JobView::Idle && is_status_due(view, cluster, lease.written_at);
+    unwritten >= LOCK_WRITE_INTERVAL || unwritten >= view.settings.loop_wait && (is_failsafe || has_news())
 }
 
 fn with_lock(view: &View<'_>, cluster: &Cluster, work: ActiveJob<'_>) -> Step {

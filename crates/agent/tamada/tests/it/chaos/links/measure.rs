@@ -10,7 +10,7 @@ use crate::testbed::disk::Disk;
 
 const OUTAGES: u32 = 20;
 const LOSSES: u32 = 7;
-const IDLE_TIME: Duration = Duration::from_secs(120);
+const IDLE_TIME: Duration = Duration::from_secs(300);
 
 /// Prints the median times for which writes stand, and until the host is a synchronous standby again. Returns the first.
 fn losses(pair: &mut Pair, what: &str, loses_primary: bool, count: u32) -> Duration {

@@ -164,10 +164,10 @@ impl<'t> Trial<'t> {
     }
 
     fn assert_not_listed_as_stalled(&self) {
-        let table = self.rig.pair.hosts.run(WITNESS, "tamadactl list").unwrap_or_default();
+        let table = self.rig.pair.hosts.succeeds(WITNESS, "tamadactl list");
         let name = format!("db{}", self.host + 1);
-        let is_stalled = table.lines().any(|line| line.contains(&name) && line.contains("stalled"));
-        assert!(!is_stalled, "{}: the primary was called stalled:\n{table}", self.name);
+        let is_well = table.lines().find(|line| line.contains(&name)).is_some_and(|line| !line.contains("stalled"));
+        assert!(is_well, "{}: the primary is missing, or was called stalled:\n{table}", self.name);
     }
 
     fn lose_standby(&mut self) {
