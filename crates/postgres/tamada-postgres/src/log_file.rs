@@ -10,13 +10,24 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rustix::fs::{FallocateFlags, fallocate};
+use tamada_model::{ChangedValue, PendingConfiguration, PendingRestart};
+use tamada_process::table;
 
-use crate::{PgError, Postgres, wal};
+use crate::{PgError, Postgres};
+
+const SETTING: &str = "postgresql.log_file";
 
 /// The current file is rotated at this fraction of the limit.
 const PARTS: u64 = 10;
 /// This much is allocated past the end of the file, so that the `PANIC` about a full disk can still be written.
 const RESERVE: u64 = 256 * 1024;
+
+/// Why the server does not write to the configured file.
+#[derive(Clone)]
+pub(crate) enum Unused {
+    UntilRestart(ChangedValue),
+    Unwritable(String),
+}
 
 impl Postgres {
     /// `None` without the setting. A file that cannot be opened does not prevent the start.
@@ -31,27 +42,71 @@ impl Postgres {
         }
     }
 
-    /// Rotates the file if that is due. It waits for as long as the disk hangs, so only one task may call it.
+    /// Rotates the file if that is due, and notes whether the server writes to it. It waits for as long as the disk
+    /// hangs, so only one task may call it.
     pub async fn rotate_log_file(&self) -> Result<(), PgError> {
         let (config, postmaster) = (self.config(), self.postmaster().map(|postmaster| postmaster.pid));
-        let Some(path) = config.log_file.clone() else { return Ok(()) };
-        let work = move || rotate(&path, config.log_max_bytes, postmaster).map_err(PgError::file("rotating", &path));
-        self.0.files.disk.run(Duration::MAX, work).await?
+        let Some(path) = config.log_file.clone() else {
+            self.0.server.with(|server| server.unused_log_file = None);
+            return Ok(());
+        };
+        let is_copied = self.0.stalls.copies_output();
+        let work = move || match open(&path) {
+            Ok(file) => {
+                let stderr = postmaster.filter(|_| !is_copied).map(|pid| PathBuf::from(format!("/proc/{pid}/fd/2")));
+                let other =
+                    stderr.filter(|stderr| is_other_file(stderr, &file) && !postmaster.is_some_and(has_collector));
+                let old = other.as_ref().and_then(|stderr| fs::read_link(stderr).ok());
+                let change =
+                    old.map(|old| ChangedValue { old: old.display().to_string(), new: path.display().to_string() });
+                let rotated = rotate(file, &path, config.log_max_bytes, other.as_deref());
+                (change.map(Unused::UntilRestart), rotated.map_err(PgError::file("rotating", &path)))
+            }
+            Err(error) => (Some(Unused::Unwritable(format!("cannot open {}: {error}", path.display()))), Ok(())),
+        };
+        let (unused, rotated) = self.0.files.disk.run(Duration::MAX, work).await?;
+        if self.postmaster().map(|postmaster| postmaster.pid) == postmaster {
+            self.0.server.with(|server| server.unused_log_file = unused);
+        }
+        rotated
+    }
+
+    pub(crate) fn add_unused_log_file(&self, restart: &mut PendingRestart, unapplied: &mut PendingConfiguration) {
+        match self.0.server.with(|server| server.unused_log_file.clone()) {
+            Some(Unused::UntilRestart(change)) => restart.extend([(SETTING.to_owned(), change)]),
+            Some(Unused::Unwritable(why)) => unapplied.extend([(SETTING.to_owned(), why)]),
+            None => {}
+        }
     }
 }
 
 fn open(path: &Path) -> io::Result<File> {
     path.parent().map_or(Ok(()), |parent| fs::DirBuilder::new().recursive(true).mode(0o700).create(parent))?;
-    File::options().create(true).append(true).mode(0o600).open(path)
+    File::options().create(true).read(true).append(true).mode(0o600).open(path)
 }
 
-fn rotate(path: &Path, max_bytes: u64, postmaster: Option<i32>) -> io::Result<()> {
+/// The logging collector takes the place of the server's standard error.
+fn has_collector(postmaster: i32) -> bool {
+    table::children(postmaster).into_iter().any(|pid| table::is_auxiliary(&table::title(pid), "logger"))
+}
+
+fn is_other_file(path: &Path, file: &File) -> bool {
+    let identity = |metadata: fs::Metadata| (metadata.dev(), metadata.ino());
+    fs::metadata(path).ok().zip(file.metadata().ok()).is_some_and(|(one, other)| identity(one) != identity(other))
+}
+
+/// `other` is the link to the server's standard error, if that is not the file.
+fn rotate(mut file: File, path: &Path, max_bytes: u64, other: Option<&Path>) -> io::Result<()> {
     // The server goes on filling a file that was deleted, until its next start.
     let deleted = format!("/{} (deleted)", path.file_name().unwrap_or_default().display());
-    let is_deleted = |link: &PathBuf| fs::read_link(link).is_ok_and(|file| file.to_string_lossy().ends_with(&deleted));
-    let held = postmaster.map(|pid| PathBuf::from(format!("/proc/{pid}/fd/2"))).filter(is_deleted);
-    let opened = File::options().read(true).write(true).open(held.as_deref().unwrap_or(path));
-    let Some(mut file) = wal::if_found(opened)? else { return Ok(()) };
+    let is_deleted = |link: &&Path| fs::read_link(link).is_ok_and(|file| file.to_string_lossy().ends_with(&deleted));
+    if let Some(link) = other.filter(is_deleted) {
+        let mut held = File::options().read(true).write(true).open(link)?;
+        if held.metadata()?.len() > 0 {
+            let copied = io::copy(&mut (&mut held).take(max_bytes), &mut file);
+            held.set_len(0).and(copied)?;
+        }
+    }
     let rotated = copy_and_truncate(&mut file, path, max_bytes);
     let metadata = file.metadata()?;
     if metadata.blocks() * 512 < metadata.len() + RESERVE / 2 {

@@ -70,6 +70,8 @@ pub(crate) struct ServerState {
     /// statement.
     pub slots: Option<Vec<Slot>>,
     pub slot_copies: SlotCopies,
+    /// If stale, a restart seems to be pending.
+    pub unused_log_file: Option<crate::log_file::Unused>,
     /// Shared with the running check, which so cannot report on a later postmaster.
     pub logins: crate::guarded::Guarded<crate::stall::Logins>,
 }

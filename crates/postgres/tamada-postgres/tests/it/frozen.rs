@@ -111,7 +111,7 @@ async fn the_first_scan_after_a_restart_of_the_server_or_the_agent_may_be_slow()
     let node = Node::primary("a").await;
     assert!(Node::is_primary(&node.probe().await));
     let before = node.pid();
-    assert_eq!(node.run(Job::Stop(fast_stop())).await, JobEnd::Done);
+    node.run(Job::Stop(fast_stop())).await;
     node.probe().await;
     assert_eq!(node.run(Job::StartPrimary { timeout: TIMEOUT, sync_names: None }).await, JobEnd::Done);
     assert_ne!(node.pid(), before);

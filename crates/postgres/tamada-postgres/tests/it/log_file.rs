@@ -11,6 +11,7 @@ use tamada_testing::wait_until_async;
 
 use crate::node::{Node, TIMEOUT, document, fast_stop, signal};
 
+const SETTING: &str = "postgresql.log_file";
 const LIMIT: u64 = 1 << 20;
 
 async fn primary() -> (Node, PathBuf) {
@@ -42,6 +43,7 @@ async fn the_files_stay_within_the_limit_and_keep_the_newest_lines() {
     assert_eq!((held(1).ino(), held(2).ino(), file.mode() & 0o777), (file.ino(), file.ino(), 0o600));
 
     log(&node, 1, "not due").await;
+    assert!(!node.probe().await.pending_restart.contains_key(SETTING));
     assert!(fs::read_to_string(&path).unwrap().contains("not due"));
     for round in 1..=12 {
         log(&node, 120, &format!("round {round}.")).await;
@@ -54,6 +56,9 @@ async fn the_files_stay_within_the_limit_and_keep_the_newest_lines() {
     fs::remove_file(&path).unwrap();
     log(&node, 120, "after the deletion").await;
     assert!(numbered(1).contains("after the deletion") && held(2).len() < LIMIT / 10);
+    fs::remove_dir_all(path.parent().unwrap()).unwrap();
+    log(&node, 1, "without the directory").await;
+    assert!(fs::read_to_string(&path).unwrap().contains("without the directory"));
 }
 
 #[tokio::test]
@@ -84,11 +89,25 @@ async fn the_causes_of_a_crash_and_of_a_failed_start_are_read_from_the_file() {
 }
 
 #[tokio::test]
-async fn a_file_that_cannot_be_opened_does_not_prevent_the_start() {
+async fn a_file_that_cannot_be_opened_does_not_prevent_the_start_and_is_reported_until_it_is_used() {
     let node = Node::primary_with("a", |config, dir| {
+        config.parameters.extend(document(json!({"logging_collector": "off"})));
         fs::write(dir.join("logs"), "no directory").unwrap();
         config.log_file = Some(dir.join("logs/postgresql.log"));
     })
     .await;
-    node.until("it runs", Node::is_primary).await;
+    let reports = async || {
+        node.postgres.rotate_log_file().await.unwrap();
+        let facts = node.until("it runs", Node::is_primary).await;
+        (facts.pending_configuration.contains_key(SETTING), facts.pending_restart.contains_key(SETTING))
+    };
+    assert_eq!(reports().await, (true, false));
+    fs::remove_file(node.dir().join("logs")).unwrap();
+    assert_eq!(reports().await, (false, true));
+    for collector in ["off", "on"] {
+        node.sql(&format!("ALTER SYSTEM SET logging_collector = {collector}")).await;
+        node.run(Job::Stop(fast_stop())).await;
+        assert_eq!(node.run(Job::StartPrimary { timeout: TIMEOUT, sync_names: None }).await, JobEnd::Done);
+        assert_eq!(reports().await, (false, false), "with the collector {collector}");
+    }
 }
