@@ -31,6 +31,9 @@ const STATEMENT_TIMEOUT_MS: u32 = 2000;
 /// The name of the sessions that the HA cycle and its jobs need. All others can wait.
 pub(crate) const HEARTBEAT: &str = "heartbeat";
 
+/// The name of the sessions that find out whether logins work.
+pub(crate) const LOGIN_CHECK: &str = "login check";
+
 /// The other short sessions at a time. PostgreSQL reserves three slots by default, and one is left for the operator or
 /// a rewind.
 const SHORT_SESSIONS: usize = 2;
@@ -154,6 +157,9 @@ impl Connector {
         if name != HEARTBEAT && target.timeout.is_some() {
             let turn = tokio::time::timeout(TURN_TIMEOUT, Arc::clone(&self.short_sessions).acquire_owned());
             permit = turn.await.ok().and_then(Result::ok);
+            if name != LOGIN_CHECK {
+                self.check_login_is_useful()?;
+            }
         }
         let mut client = match log_in(target.clone()).await {
             Err(full) if name == HEARTBEAT && full.has_sqlstate(&[TOO_MANY_CONNECTIONS]) => {
@@ -226,6 +232,18 @@ impl Connector {
         }
     }
 
+    /// Like [`Self::connect_to`], but takes a walsender's slot if no other is free. pg_rewind cannot do that, so this
+    /// session is no proof that a rewind would work.
+    pub async fn connect_to_compare(&self, host: &str, port: u16) -> Result<Client, PgError> {
+        match self.connect_to(host, port).await {
+            Err(full) if full.has_sqlstate(&[TOO_MANY_CONNECTIONS]) => {
+                let target = self.remote_target(&reserved_credentials(&self.config.get()), host, port);
+                connect(&Target { replication: Replication::Database, ..target }).await.or(Err(full))
+            }
+            result => result,
+        }
+    }
+
     /// Whether that server has no slot for the rewind user.
     pub async fn is_full(&self, host: &str, port: u16) -> bool {
         let login = self.connect_as(rewind_credentials(&self.config.get()), host, port).await;
@@ -234,15 +252,18 @@ impl Connector {
 
     /// A session on another server, with only these credentials.
     pub async fn connect_as(&self, credentials: &Credentials, host: &str, port: u16) -> Result<Client, PgError> {
-        let target = Target {
+        connect(&self.remote_target(credentials, host, port)).await
+    }
+
+    fn remote_target(&self, credentials: &Credentials, host: &str, port: u16) -> Target {
+        Target {
             host: Host::new(host),
             port,
             application_name: "Patroni".to_owned(),
             options: session_settings::options(self.major(), STATEMENT_TIMEOUT_MS),
             database: self.config.get().database.clone(),
             ..target_for(credentials)
-        };
-        connect(&target).await
+        }
     }
 
     /// A replication session on another server.
@@ -255,8 +276,9 @@ impl Connector {
         self.postmaster().ok_or_else(|| PgError::Misconfigured("PostgreSQL is not running".to_owned()))
     }
 
-    /// Fails while another login would only add a waiting backend, or a line to the server's log.
-    pub(crate) fn check_login_is_useful(&self) -> Result<(), PgError> {
+    /// Fails while another login would only add a line to the server's log, or a waiting backend, which keeps its slot
+    /// after the agent has given up.
+    fn check_login_is_useful(&self) -> Result<(), PgError> {
         self.logins().with(|logins| logins.check_is_useful())
     }
 

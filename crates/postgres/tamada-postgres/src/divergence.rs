@@ -417,7 +417,7 @@ impl Histories {
     }
 
     async fn is_in_recovery(&self, host: &str, port: u16) -> Result<(bool, Client), PgError> {
-        let mut session = self.connector.connect_to(host, port).await?;
+        let mut session = self.connector.connect_to_compare(host, port).await?;
         Ok((session.query_row("SELECT pg_is_in_recovery()").await?.boolean(0), session))
     }
 

@@ -246,7 +246,6 @@ impl Surveyor {
     }
 
     async fn survey_session(&self, database: Option<&str>) -> Result<Client, PgError> {
-        self.connector.check_login_is_useful()?;
         self.connector.connect_quietly("equivalence", database).await
     }
 }

@@ -28,7 +28,6 @@ impl Postgres {
 
     /// Those of all databases.
     pub async fn subscriptions(&self) -> Result<Vec<Subscription>, PgError> {
-        self.0.connector.check_login_is_useful()?;
         let rows = self.0.connector.connect_quietly("subscriptions", None).await?.query_rows(ALL).await?;
         let subscriptions = rows.iter().filter_map(|row| {
             Some(Subscription { oid: row.number(0)?, name: row.text(1), database: row.text(2), waits: row.boolean(3) })

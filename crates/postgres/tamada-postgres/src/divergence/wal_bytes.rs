@@ -61,7 +61,7 @@ impl Histories {
                    CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_flush_lsn() END";
         let mut client = match session {
             Some(client) => client,
-            None => self.connector.connect_to(host, port).await?,
+            None => self.connector.connect_to_compare(host, port).await?,
         };
         let row = client.query_row(sql).await?;
         Ok((client, EndOfWal { segment: row.number(0), page: row.number(1), end: row.lsn(2) }))

@@ -92,7 +92,6 @@ impl Inspector {
     }
 
     pub async fn upkeep(&self) -> Result<Upkeep, PgError> {
-        self.connector.check_login_is_useful()?;
         let mut client = self.connector.connect_locally("diagnostics", StatementTimeout::Short).await?;
         let server = client.query_row(SERVER).await?;
         let tls_files = client.query(TLS_FILES).await?.concat();

@@ -11,9 +11,8 @@ use tamada_pg_client::Client;
 use tamada_process::pasteable;
 
 use super::Stalls;
-use super::login::NAME;
 use crate::PgError;
-use crate::connect::Connector;
+use crate::connect::{Connector, LOGIN_CHECK};
 use crate::equivalence::locked_databases;
 
 /// The databases that admit logins, and whether each is in use. A refused login counts as a rollback.
@@ -114,7 +113,7 @@ pub(super) async fn check(connector: &Connector, mut client: Client) {
     let known = logins.with(|logins| logins.databases.damage.as_ref().map(|damage| damage.database));
     let (mut admits, mut found) = (false, None);
     for (database, name) in list(client, leads, if leads { known } else { suspect }).await.unwrap_or_default() {
-        match connector.connect_quietly(NAME, Some(&name)).await {
+        match connector.connect_quietly(LOGIN_CHECK, Some(&name)).await {
             Ok(_) => admits = true,
             Err(error) if error.proves_damage_at_login() => {
                 found = Some((database, pasteable::mask(&error.to_string())));

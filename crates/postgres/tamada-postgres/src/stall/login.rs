@@ -19,7 +19,7 @@ use super::backends::{Holders, PendingLogins, Sleeper};
 use super::databases::{self, Databases};
 use crate::PgError;
 use crate::configure::libraries::names;
-use crate::connect::{Connector, StatementTimeout};
+use crate::connect::{Connector, LOGIN_CHECK, StatementTimeout};
 use crate::disk::Disk;
 use crate::guarded::Guarded;
 use crate::process::postmaster::Postmaster;
@@ -32,7 +32,6 @@ const RETRY: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(10)];
 /// Logins that are slow for a shorter time are not reported.
 const SLOW: Duration = Duration::from_secs(10);
 const SECOND: Duration = Duration::from_secs(1);
-pub(super) const NAME: &str = "login check";
 
 /// The other clients, the slots that are not reserved, the processes that are past their login, and the busiest other
 /// database. `reserved_connections` exists from PostgreSQL 16, and the state `starting` from 18.
@@ -227,7 +226,7 @@ struct Check {
 
 impl Check {
     async fn attempt(&self, database: Option<&str>) -> Result<(Row, Client), PgError> {
-        let mut client = self.connector.connect_to_database(NAME, StatementTimeout::Short, database).await?;
+        let mut client = self.connector.connect_to_database(LOGIN_CHECK, StatementTimeout::Short, database).await?;
         Ok((client.query_row(STATEMENT).await?, client))
     }
 
@@ -298,7 +297,7 @@ impl Check {
             let waited = mono().since(self.started_at);
             if waited >= next {
                 (next, admits_others) = (waited * 4, None);
-                let mut target = self.connector.local_target(NAME, StatementTimeout::Unlimited, None);
+                let mut target = self.connector.local_target(LOGIN_CHECK, StatementTimeout::Unlimited, None);
                 // It waits where every client does, and each timeout would be logged.
                 target.options += " -c lock_timeout=0";
                 attempts.spawn(async move { Client::open(&target).await?.query_row(STATEMENT).await });
@@ -356,7 +355,7 @@ impl Check {
 
     /// The rows of [`PRELOADS`], if the agent gets in without those libraries.
     async fn preloads(&self) -> Result<Vec<Row>, PgError> {
-        let mut client = self.connector.connect_without_libraries(NAME, StatementTimeout::Short).await?;
+        let mut client = self.connector.connect_without_libraries(LOGIN_CHECK, StatementTimeout::Short).await?;
         Ok(client.query_rows(PRELOADS).await?)
     }
 }

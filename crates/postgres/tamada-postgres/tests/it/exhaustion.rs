@@ -205,10 +205,27 @@ async fn a_former_primary_is_rewound_from_a_primary_that_has_only_reserved_slots
     a.sql("CREATE TABLE only_on_a AS SELECT 1").await;
     a.run(Job::Stop(fast_stop())).await;
     assert!(b.postgres.histories().checkpoint_after_promote().await.unwrap());
-    let _pool = fill(&b, "rewinder").await;
+    let (_pool, superusers) = (fill(&b, "rewinder").await, fill(&b, "postgres").await);
 
-    assert_eq!(compared(&a, &b).await.leader_unready, None);
+    assert_eq!(compared(&a, &b).await.leader_unready, None, "the comparison takes a walsender's slot");
     let (from, timeline) = (b.upstream(), Timeline::new(2));
     let rewind = Job::Rewind { from, timeline, source_has_checkpointed: true, kept: KeptCommits::None };
+    let end = a.run(rewind.clone()).await;
+    assert!(matches!(&end, JobEnd::Deferred(why) if why.contains("too many clients")), "{end:?}");
+    drop(superusers);
+    wait_until_async(TIMEOUT, "a reserved slot is free", async || fill(&b, "postgres").await.pop()).await;
     assert_eq!(a.run(rewind).await, JobEnd::Done);
+}
+
+#[tokio::test]
+async fn the_agents_checks_take_no_slots_while_logins_wait_for_a_lock() {
+    let node = Node::primary("a").await;
+    node.until("it runs", Node::is_primary).await;
+    let admin = node.connect().await;
+    admin.batch_execute("BEGIN; LOCK pg_database").await.unwrap();
+    let obstacle = async || node.postgres.stalls().login_obstacle(true).await;
+    wait_until_async(TIMEOUT, "logins wait", async || obstacle().await.filter(|it| it.0 == LoginObstacle::Lock)).await;
+
+    let error = node.postgres.inspector().hba_rules().await.map(drop).unwrap_err();
+    assert!(matches!(error, tamada_postgres::PgError::Stalled(_)), "{error}");
 }
