@@ -4,7 +4,7 @@
 //! The answers come from the keys, the primary's connections, the rules of the leader race and the DCS's nodes. A
 //! member's diagnosis can only make an answer worse.
 
-use tamada_model::{Code, Ctl, PeerResponse, Severity, State, SynchronousMode};
+use tamada_model::{Code, Ctl, LoginObstacle, PeerResponse, Severity, State, SynchronousMode};
 use tamada_wire::diagnostics::Peer;
 use tamada_wire::rest::SenderStatus;
 
@@ -224,9 +224,17 @@ fn client_obstacle(input: &Input<'_>, primary: &MemberFacts) -> Option<Outage> {
     if is_closed {
         return Some(Outage::Possible(format!("no member reaches PostgreSQL on {name}")));
     }
-    let login = primary.facts()?.login.as_ref()?;
-    (login.obstacle == tamada_model::LoginObstacle::Connections)
-        .then(|| Outage::Possible(format!("no connection slot is free on {name}")))
+    match primary.facts()?.login.as_ref()?.obstacle {
+        LoginObstacle::Connections => Some(Outage::Possible(format!("no connection slot is free on {name}"))),
+        LoginObstacle::Lock => Some(Outage::Possible(format!("logins on {name} wait for a lock"))),
+        // These may concern only the agent, or pass by themselves.
+        LoginObstacle::Authentication
+        | LoginObstacle::Slow
+        | LoginObstacle::Password
+        | LoginObstacle::NotAdmitted
+        | LoginObstacle::Database
+        | LoginObstacle::Other => None,
+    }
 }
 
 /// The value of `synchronous_commit`, if commits do not wait for a standby with it.

@@ -47,7 +47,9 @@ pub fn fencing(input: &Input<'_>, findings: &mut Findings) -> String {
     for (name, (guard, Host { watchdog, missing_protections, .. })) in members {
         if !missing_protections.is_empty() {
             let missing = missing_protections.join(", ");
-            let message = format!("overload can end the lease of {name}, whose agent runs without systemd's {missing}");
+            let message = format!(
+                "overload can stop the primary on {name}, whose agent runs without the equivalent of {missing}"
+            );
             findings.add(Severity::Note, Code::AgentUnprotected, message).on(name);
         }
         let has_watchdog = watchdog.as_ref().is_some_and(|watchdog| watchdog.problem.is_none());
