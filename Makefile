@@ -12,14 +12,14 @@
 #                      SCENARIO=random mixes faults at random: MINUTES=5, SYNC=off|on|quorum, STRICT=1, FAST=1, SEED=1;
 #                      SCENARIO=life lets all operations meet, for about an hour: SEED=1, JOBS=3, LIFE='three backup+pitr';
 #                      SCENARIO=links mixes short outages and poor links: MINUTES=5, SEED=1; SCENARIO=timeouts measures them;
-#                      SCENARIO=load mixes slow disks, busy processors and used-up resources: MINUTES=5, SEED=1, LOAD=memory
+#                      SCENARIO=load mixes slow disks, busy processors and used-up resources: MINUTES=5, SEED=1; LOAD=memory runs only that one
 #   make soak          simulated clusters under faults, until Ctrl-C; SECONDS=600, SEEDS=100000, FIRST=1;
 #                      TUNED=1 uses a profile-guided build, which is faster in long runs
 #   make mutants       checks that the simulator detects each deliberate bug in mutants/; MUTANT=name runs only that one
 #   make fuzz          gives each reader five minutes of libFuzzer, and prints one table; SECONDS=300, TARGET=name
 #   make package-test  installs, upgrades and removes the packages in containers with systemd; builds and runs the image
 #   make upgrade-test  builds the earlier releases, and upgrades a running cluster from each; then a failover and a restore
-#   make release-check all that a release must pass, for hours, and one table; run again, it skips what has passed;
+#   make release-check all that a release must pass, for hours, and one table; run again, it skips what has passed with the same inputs;
 #                      CHECKS="chaos mutants" runs only those
 
 .PHONY: help demo quick test test-all test-with-slow package-test dist docs bench chaos soak mutants fuzz upgrade-test release-check rust rust-if-missing
