@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use tamada_model::{Cluster, FastFailover, MemberName, Mono, Role, SyncNames, SyncState};
+use tamada_model::{Cluster, FastFailover, MemberName, Role, SyncNames, SyncState};
 
 use crate::rules::upgrade;
 use crate::types::decision::Note;
@@ -31,11 +31,10 @@ pub(super) fn next_step(view: &View<'_>, cluster: &Cluster) -> Option<SyncStep> 
         return None;
     }
     if key.standbys.is_empty() && !state.key_indeterminate {
-        // No query shows whether the last reload has worked, and each one signals every backend.
-        let is_recent =
-            |(names, at): &(SyncNames, Mono)| names.count == 0 && view.now.mono.since(*at) < view.settings.ttl;
-        let is_due = !state.names_requested.as_ref().is_some_and(is_recent);
-        return Some(SyncStep { write: is_due.then(|| Write::Parameter(SyncNames::off())), notes: Vec::new() });
+        // No query shows whether the last reload has worked, so it is repeated.
+        return Some(
+            SyncStep { write: Some(Write::Parameter(SyncNames::off())), notes: Vec::new() }.rate_limited(view),
+        );
     }
     let fast_failover = FastFailover { revoked: key.fast_failover.revoked.clone(), ..FastFailover::default() };
     let sync = SyncState { quorum: 0, standbys: Vec::new(), fast_failover, ..key.clone() };
