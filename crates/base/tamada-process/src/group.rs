@@ -24,7 +24,7 @@ impl ProcessGroup {
     /// Isolates the program as [`spawner::spawn`] does. The killer keeps the agent's OOM score.
     pub async fn spawn(mut command: Command) -> io::Result<(Child, Self)> {
         spawner::isolate(&mut command);
-        spawner::run(move || Self::spawn_here(&mut command)).await
+        spawner::run(&spawner::POOL, move || Self::spawn_here(&mut command)).await
     }
 
     /// Blocks. The program is killed when the calling thread ends.

@@ -18,17 +18,23 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const THREADS: usize = 16;
 
 /// No thread ends, because a child's parent-death signal follows the thread that has started it.
-static POOL: Pool = Pool::new("spawner", Size { least: 1, kept: THREADS, most: THREADS });
+pub(crate) static POOL: Pool = Pool::new("spawner", Size { least: 1, kept: THREADS, most: THREADS });
+/// The guard must not wait behind programs that hang.
+static GUARD_POOL: Pool = Pool::new("guard-spawner", Size { least: 1, kept: 1, most: 1 });
 
 /// Starts a program without the agent's passwords, its protection and its raised limit on open files.
 pub async fn spawn(mut command: Command) -> io::Result<Child> {
     isolate(&mut command);
-    spawn_unisolated(command).await
+    spawn_on(&POOL, command).await
 }
 
-/// For the guard, which needs the agent's protection.
-pub async fn spawn_unisolated(mut command: Command) -> io::Result<Child> {
-    let mut started = run(move || command.spawn().map(|child| Unclaimed(Some(child)))).await?;
+/// Starts the guard, which needs the agent's protection.
+pub async fn spawn_guard(command: Command) -> io::Result<Child> {
+    spawn_on(&GUARD_POOL, command).await
+}
+
+async fn spawn_on(pool: &'static Pool, mut command: Command) -> io::Result<Child> {
+    let mut started = run(pool, move || command.spawn().map(|child| Unclaimed(Some(child)))).await?;
     Ok(started.0.take().expect("it is claimed only here"))
 }
 
@@ -49,9 +55,12 @@ pub(crate) fn isolate(command: &mut Command) {
 }
 
 /// Runs `spawn` within the caller's runtime. If the caller has given up, its result is dropped.
-pub(crate) async fn run<T: Send + 'static>(spawn: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+pub(crate) async fn run<T: Send + 'static>(
+    pool: &'static Pool,
+    spawn: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
     let (runtime, (done, result)) = (Handle::current(), oneshot::channel());
-    POOL.submit(Box::new(move || {
+    pool.submit(Box::new(move || {
         let _inside = runtime.enter();
         if !done.is_closed() {
             drop(done.send(spawn()));

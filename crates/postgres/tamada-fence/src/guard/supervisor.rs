@@ -195,7 +195,7 @@ impl Supervisor {
         let text = |error: std::io::Error| format!("it could not be started: {error}");
         let data_dir = self.channel.borrow().data_dir.clone();
         let command = self.command(&data_dir).map_err(text)?;
-        let mut starting = tamada_process::spawner::spawn_unisolated(command).await.map_err(text)?;
+        let mut starting = tamada_process::spawner::spawn_guard(command).await.map_err(text)?;
         let mut output_text = Vec::new();
         let reading = async {
             if let Some(output) = &mut starting.stdout {
