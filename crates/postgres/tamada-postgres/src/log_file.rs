@@ -50,19 +50,25 @@ impl Postgres {
             self.0.server.with(|server| server.unused_log_file = None);
             return Ok(());
         };
-        let is_copied = self.0.stalls.copies_output();
-        let work = move || match open(&path) {
-            Ok(file) => {
-                let stderr = postmaster.filter(|_| !is_copied).map(|pid| PathBuf::from(format!("/proc/{pid}/fd/2")));
-                let other =
-                    stderr.filter(|stderr| is_other_file(stderr, &file) && !postmaster.is_some_and(has_collector));
-                let old = other.as_ref().and_then(|stderr| fs::read_link(stderr).ok());
-                let change =
-                    old.map(|old| ChangedValue { old: old.display().to_string(), new: path.display().to_string() });
-                let rotated = rotate(file, &path, config.log_max_bytes, other.as_deref());
-                (change.map(Unused::UntilRestart), rotated.map_err(PgError::file("rotating", &path)))
-            }
-            Err(error) => (Some(Unused::Unwritable(format!("cannot open {}: {error}", path.display()))), Ok(())),
+        let stderr_owner = postmaster.filter(|_| !self.0.stalls.copies_output());
+        let work = move || {
+            let (unused, rotated) = match open(&path) {
+                Ok(file) => {
+                    let change = stderr_owner.and_then(|pid| other_destination(pid, &file, &path));
+                    (change.map(Unused::UntilRestart), rotate(file, &path, config.log_max_bytes, postmaster))
+                }
+                Err(error) => {
+                    let truncated = deleted_file(postmaster, &path).map_or(Ok(()), |held| held.set_len(0));
+                    (
+                        Some(Unused::Unwritable(format!(
+                            "cannot open {}, which the member's own file names: {error}",
+                            path.display()
+                        ))),
+                        truncated,
+                    )
+                }
+            };
+            (unused, rotated.map_err(PgError::file("rotating", &path)))
         };
         let (unused, rotated) = self.0.files.disk.run(Duration::MAX, work).await?;
         if self.postmaster().map(|postmaster| postmaster.pid) == postmaster {
@@ -85,27 +91,35 @@ fn open(path: &Path) -> io::Result<File> {
     File::options().create(true).read(true).append(true).mode(0o600).open(path)
 }
 
-/// The logging collector takes the place of the server's standard error.
-fn has_collector(postmaster: i32) -> bool {
-    table::children(postmaster).into_iter().any(|pid| table::is_auxiliary(&table::title(pid), "logger"))
+fn stderr_of(postmaster: i32) -> PathBuf {
+    PathBuf::from(format!("/proc/{postmaster}/fd/2"))
 }
 
-fn is_other_file(path: &Path, file: &File) -> bool {
-    let identity = |metadata: fs::Metadata| (metadata.dev(), metadata.ino());
-    fs::metadata(path).ok().zip(file.metadata().ok()).is_some_and(|(one, other)| identity(one) != identity(other))
+/// `None` if the server writes to the file, or to its logging collector.
+fn other_destination(postmaster: i32, file: &File, path: &Path) -> Option<ChangedValue> {
+    let (stderr, identity) = (stderr_of(postmaster), |metadata: fs::Metadata| (metadata.dev(), metadata.ino()));
+    let is_collector = |pid: i32| table::is_auxiliary(&table::title(pid), "logger");
+    if identity(fs::metadata(&stderr).ok()?) == identity(file.metadata().ok()?)
+        || table::children(postmaster).into_iter().any(is_collector)
+    {
+        return None;
+    }
+    Some(ChangedValue { old: fs::read_link(stderr).ok()?.display().to_string(), new: path.display().to_string() })
 }
 
-/// `other` is the link to the server's standard error, if that is not the file.
-fn rotate(mut file: File, path: &Path, max_bytes: u64, other: Option<&Path>) -> io::Result<()> {
-    // The server goes on filling a file that was deleted, until its next start.
-    let deleted = format!("/{} (deleted)", path.file_name().unwrap_or_default().display());
-    let is_deleted = |link: &&Path| fs::read_link(link).is_ok_and(|file| file.to_string_lossy().ends_with(&deleted));
-    if let Some(link) = other.filter(is_deleted) {
-        let mut held = File::options().read(true).write(true).open(link)?;
-        if held.metadata()?.len() > 0 {
-            let copied = io::copy(&mut (&mut held).take(max_bytes), &mut file);
-            held.set_len(0).and(copied)?;
-        }
+/// The server goes on filling a file that was deleted, until its next start.
+fn deleted_file(postmaster: Option<i32>, path: &Path) -> Option<File> {
+    let (stderr, name) = (stderr_of(postmaster?), format!("/{} (deleted)", path.file_name()?.display()));
+    let is_deleted = fs::read_link(&stderr).ok()?.to_string_lossy().ends_with(&name);
+    is_deleted.then(|| File::options().read(true).write(true).open(stderr).ok())?
+}
+
+fn rotate(mut file: File, path: &Path, max_bytes: u64, postmaster: Option<i32>) -> io::Result<()> {
+    if let Some(mut held) = deleted_file(postmaster, path)
+        && held.metadata()?.len() > 0
+    {
+        let copied = io::copy(&mut (&mut held).take(max_bytes), &mut file);
+        held.set_len(0).and(copied)?;
     }
     let rotated = copy_and_truncate(&mut file, path, max_bytes);
     let metadata = file.metadata()?;

@@ -59,6 +59,10 @@ async fn the_files_stay_within_the_limit_and_keep_the_newest_lines() {
     fs::remove_dir_all(path.parent().unwrap()).unwrap();
     log(&node, 1, "without the directory").await;
     assert!(fs::read_to_string(&path).unwrap().contains("without the directory"));
+    fs::remove_dir_all(path.parent().unwrap()).unwrap();
+    fs::write(path.parent().unwrap(), "no directory").unwrap();
+    log(&node, 120, "with nowhere to go").await;
+    assert!(held(2).len() < LIMIT / 10);
 }
 
 #[tokio::test]
