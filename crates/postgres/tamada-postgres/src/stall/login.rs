@@ -132,12 +132,15 @@ impl Logins {
     }
 
     pub(crate) fn check_is_useful(&self) -> Result<(), PgError> {
-        match (self.overdue(), self.is_queued) {
-            (Some(Overdue { awaited: Awaited::Login { preload: Some(_), .. }, .. }), _) => Ok(()),
-            (Some(check), _) => Err(PgError::Stalled(check.awaited.to_string())),
-            (None, true) => Err(PgError::Stalled("logins wait for a lock".to_owned())),
-            (None, false) => Ok(()),
+        match self.overdue() {
+            Some(Overdue { awaited: Awaited::Login { preload: Some(_), .. }, .. }) => Ok(()),
+            Some(check) => Err(PgError::Stalled(check.awaited.to_string())),
+            None => self.check_is_not_queued(),
         }
+    }
+
+    pub(crate) fn check_is_not_queued(&self) -> Result<(), PgError> {
+        if self.is_queued { Err(PgError::Stalled("logins wait for a lock".to_owned())) } else { Ok(()) }
     }
 
     pub(super) fn passed_at(&self) -> Option<Mono> {

@@ -226,6 +226,10 @@ async fn the_agents_checks_take_no_slots_while_logins_wait_for_a_lock() {
     let obstacle = async || node.postgres.stalls().login_obstacle(true).await;
     wait_until_async(TIMEOUT, "logins wait", async || obstacle().await.filter(|it| it.0 == LoginObstacle::Lock)).await;
 
-    let error = node.postgres.inspector().hba_rules().await.map(drop).unwrap_err();
-    assert!(matches!(error, tamada_postgres::PgError::Stalled(_)), "{error}");
+    let inspector = node.postgres.inspector();
+    for result in
+        [inspector.hba_rules().await.map(drop), inspector.try_rewind_login("127.0.0.1", node.config.port).await]
+    {
+        assert!(matches!(result, Err(tamada_postgres::PgError::Stalled(_))), "{result:?}");
+    }
 }

@@ -76,6 +76,10 @@ fn change(case: &mut Case, name: &str) {
         "no-lock" => case.cluster().keys.leader = None,
         "no-vip" => case.set_vip(0, false),
         "port-closed" => case.diagnosed(1).facts.peers[0].postgres_error = Some("e".into()),
+        "logins-wait" => {
+            let (obstacle, detail) = (tamada_model::LoginObstacle::Lock, String::new());
+            case.diagnosed(0).facts.login = Some(tamada_wire::diagnostics::LoginProblem { obstacle, detail });
+        }
         "rest-closed" => case.diagnosed(1).facts.peers[0].rest_error = Some("e".into()),
         "no-majority" => {
             case.0.dcs.outage = Some(Outage { cause: String::new(), remedy: String::new(), is_first_start: false });
@@ -162,6 +166,7 @@ fn an_outage_is_certain_only_if_no_primary_can_be_hidden() {
         ("b-silent no-dcs", "commits need b, which is down or cut off."),
         ("only-a a-standby no-dcs", "the DCS cannot be read, and no primary responds."),
         ("no-vip", "a lacks the virtual IP 10.0.0.10."),
+        ("logins-wait", "logins on a wait for a lock."),
         ("port-closed", "no member reaches PostgreSQL on a."),
         ("a-silent no-dcs", "the DCS cannot be read, and no primary responds."),
     ];
