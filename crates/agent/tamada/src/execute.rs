@@ -479,7 +479,7 @@ mod tests {
     async fn only_a_panicking_task_is_reported() {
         let (events, mut inbox) = mpsc::channel(1);
         let panicked = Arc::new(Notify::new());
-        tokio::spawn(send_result(events.clone(), panicked.clone(), Box::pin(async { Event::CommandDone })));
+        tokio::spawn(send_result(events.clone(), panicked.clone(), Box::pin(async { Some(Event::CommandDone) })));
         assert_eq!(inbox.recv().await, Some(Event::CommandDone));
         tokio::spawn(send_result(events, panicked.clone(), Box::pin(async { panic!("on purpose") })));
         panicked.notified().await;
