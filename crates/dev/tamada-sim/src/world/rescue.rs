@@ -341,7 +341,7 @@ impl World {
             // because of a tag.
             Impasse::NoInitializeKey(_) => self.hosts().any(|host| self.members[host.0].agent().is_none()),
             Impasse::SystemIdMismatch(host) => {
-                self.members[host.0].agent().is_none() || reports(host, "another system ID")
+                self.members[host.0].agent().is_none() || reports(host, "[system-id-mismatch]")
             }
             Impasse::NoUsableData => {
                 let phrase = [
