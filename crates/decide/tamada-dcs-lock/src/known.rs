@@ -17,6 +17,7 @@
 //!
 //! Patroni and older versions write no record. Their lock counts as expired when it is gone, unless data was lost.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_model::{Cluster, KeyVersion, LostLock, MemberName, Mono, Versioned};
@@ -62,6 +63,15 @@ pub enum Recovery {
     Wait { until: Mono },
     /// Release the lock and read again. Treating the restored key as the lock would promote this member without a race.
     DeleteOwnKey,
+}
+
+/// The `renewal` key in a client's last read. An unreadable one counts as absent.
+#[derive(Clone, Debug, Default)]
+pub enum SeenRecord {
+    #[default]
+    Unread,
+    Absent,
+    Value(Arc<str>),
 }
 
 #[derive(Clone, Debug)]
@@ -365,12 +375,23 @@ impl KnownLock {
         let has_renewed_since = |(stored, _): &(Box<[u8]>, Mono)| {
             self.renewal.as_ref().is_none_or(|(known, _)| known != stored) && self.is_newer(Some(stored))
         };
+        // Since this member's lease ended, another may have taken the lock, and that lock may have vanished.
         let may_be_anothers = || {
-            self.other_holder().is_some()
+            self.held_until.is_some()
+                || self.other_holder().is_some()
                 || self.lost(now).is_some()
                 || self.watched.as_ref().is_some_and(has_renewed_since)
         };
         reset.epoch != self.epoch || self.is_recovering || self.own_lease(now).is_none() && may_be_anothers()
+    }
+
+    /// The record that [`Self::may_acquire`] rests on.
+    pub fn seen_record(&self) -> SeenRecord {
+        match &self.renewal {
+            Some((stored, _)) => SeenRecord::Value(String::from_utf8_lossy(stored).into()),
+            None if self.sync.is_some() => SeenRecord::Absent,
+            None => SeenRecord::Unread,
+        }
     }
 
     /// Whether this member may acquire or renew the lock.

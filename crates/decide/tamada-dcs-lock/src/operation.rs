@@ -4,14 +4,17 @@ use std::sync::Arc;
 
 use tamada_model::{MemberName, ShutdownPosition, Takeover};
 use tamada_wire::keys::{
-    CONFIG, LEADER, PITR, RENEWAL, STATUS, SYNC, UPGRADE, member_key, parse_status, status_json, sync_json,
+    CONFIG, LEADER, PITR, RENEWAL, STATUS, SYNC, UPGRADE, member_key, parse_renewal, parse_status, status_json,
+    sync_json,
 };
 
+use crate::known::SeenRecord;
 use crate::txn::{Compare, Found, Key, LeaseId, Op, Reply, Revision, Txn, is_absent, revision};
 
 /// The limit on attempts when the key keeps changing between the read and the write.
 const MAX_ATTEMPTS: u32 = 5;
 const LOCK: Key = Key::Known(LEADER);
+const RECORD: Key = Key::Known(RENEWAL);
 
 /// The keys that are written together with the lock, and their values.
 pub type Updates = Vec<(&'static str, Arc<str>)>;
@@ -55,7 +58,11 @@ impl Holder {
 
 /// An operation on the lock that awaits the response to its next transaction.
 #[derive(Clone, Debug)]
-pub struct Operation(Step);
+pub struct Operation {
+    step: Step,
+    /// What must hold of the `renewal` key for a missing lock to be created. See [`Self::following`].
+    record: Option<Compare>,
+}
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -140,12 +147,28 @@ pub enum LockOutcome {
 }
 
 impl Operation {
+    fn new(step: Step) -> Self {
+        Self { step, record: None }
+    }
+
+    /// Makes an acquisition or a renewal create a missing lock only if no other member has begun a lease since the
+    /// record that this client has seen. That member's lock may have vanished before this write arrives.
+    #[must_use]
+    pub fn following(self, seen: SeenRecord) -> Self {
+        let record = match seen {
+            SeenRecord::Unread => None,
+            SeenRecord::Absent => Some(is_absent(RECORD)),
+            SeenRecord::Value(value) => Some(Compare::HasValue(RECORD, value)),
+        };
+        Self { record, ..self }
+    }
+
     pub fn acquire(updates: Updates) -> Self {
-        Self(Step::Create(updates))
+        Self::new(Step::Create(updates))
     }
 
     pub fn renew(updates: Updates) -> Self {
-        Self(Step::Confirm(updates))
+        Self::new(Step::Confirm(updates))
     }
 
     pub fn take(updates: Updates) -> Self {
@@ -161,23 +184,23 @@ impl Operation {
             (UPGRADE, takeover.upgrade_version.as_ref()),
         ];
         let when = versions.map(|(key, version)| Compare::ModifiedAt(Key::Known(key), version.map_or(0, revision)));
-        Self(Step::TakeOver { when: when.into(), sync: sync_json(&takeover.sync).into(), updates })
+        Self::new(Step::TakeOver { when: when.into(), sync: sync_json(&takeover.sync).into(), updates })
     }
 
     /// `renewal` is the record of the release. It is written only if this member's lock is deleted.
     pub fn release(last: Option<ShutdownPosition>, renewal: Arc<str>) -> Self {
-        Self(Step::ReadForRelease(last, vec![(RENEWAL, renewal)]))
+        Self::new(Step::ReadForRelease(last, vec![(RENEWAL, renewal)]))
     }
 
     fn rewrite(found: Option<&Found>, overwrite: Overwrite, updates: Updates, attempts_left: u32) -> Self {
-        Self(Step::Rewrite { seen: found.map_or(0, |lock| lock.modified), overwrite, updates, attempts_left })
+        Self::new(Step::Rewrite { seen: found.map_or(0, |lock| lock.modified), overwrite, updates, attempts_left })
     }
 
     /// The same renewal without `/status` and `/failsafe`, or else the same renewal or release without its record. A
     /// full DCS refuses those writes, which must not cost the leader its lock, nor keep it from releasing it.
     pub fn without_updates(&self) -> Option<Self> {
         let mut smaller = self.clone();
-        let (Step::Confirm(updates) | Step::Release { updates, status: None, .. }) = &mut smaller.0 else {
+        let (Step::Confirm(updates) | Step::Release { updates, status: None, .. }) = &mut smaller.step else {
             return None;
         };
         let count = updates.len();
@@ -186,7 +209,7 @@ impl Operation {
     }
 
     pub fn access(&self) -> Access {
-        match &self.0 {
+        match &self.step {
             Step::Confirm(_) => Access::ConfirmLock,
             Step::Create(_) | Step::Rewrite { .. } | Step::TakeOver { .. } => Access::WriteLock,
             Step::ReadForRelease(..) => Access::Read,
@@ -196,7 +219,7 @@ impl Operation {
 
     /// A short name of the next transaction, for a trace.
     pub fn name(&self) -> &'static str {
-        match &self.0 {
+        match &self.step {
             Step::Create(_) => "acquire",
             Step::Confirm(_) => "renew",
             Step::Rewrite { .. } => "rewrite the lock",
@@ -213,7 +236,7 @@ impl Operation {
             [Op::KeepAlive(lease)].into_iter().chain(puts).chain([last]).collect()
         };
         let write_lock = || Op::Put { key: LOCK, value: holder.name.clone(), lease };
-        match &self.0 {
+        let mut txn = match &self.step {
             Step::Create(updates) => Txn {
                 when: vec![is_absent(LOCK)],
                 then: renew_then(updates, write_lock()),
@@ -237,15 +260,46 @@ impl Operation {
             Step::ReadForRelease(None, _) => Txn::unconditional([Op::Get(LOCK)]),
             Step::ReadForRelease(Some(_), _) => Txn::unconditional([Op::Get(LOCK), Op::Get(Key::Known(STATUS))]),
             Step::Release { lock, status, updates, .. } => release_txn(holder, *lock, status.as_ref(), updates),
+        };
+        if let Some(record) = self.record_to_compare() {
+            txn.when.push(record.clone());
+            txn.otherwise.push(Op::Get(RECORD));
         }
+        txn
+    }
+
+    fn record_to_compare(&self) -> Option<&Compare> {
+        let creates_lock =
+            matches!(self.step, Step::Create(_) | Step::Rewrite { seen: 0, overwrite: Overwrite::OwnOrFree, .. });
+        if creates_lock { self.record.as_ref() } else { None }
     }
 
     pub fn on_response(&self, holder: &mut Holder, response: &Response) -> Next {
+        if let (Some(_), [None, record]) = (self.record_to_compare(), &response.reply.gets[..]) {
+            return self.on_changed_record(holder, record.as_ref());
+        }
+        match self.on_lock(holder, response) {
+            Next::Send(next) => Next::Send(Self { record: self.record.clone(), ..next }),
+            end @ Next::End(_) => end,
+        }
+    }
+
+    /// The lock is missing, and its record is not the expected one.
+    fn on_changed_record(&self, holder: &Holder, found: Option<&Found>) -> Next {
+        let record = found.and_then(|found| parse_renewal(found.value.as_bytes()));
+        if record.is_some_and(|record| record.ttl.is_some() && *record.holder.as_str() != *holder.name) {
+            return Next::End(LockOutcome::Conflict);
+        }
+        let unchanged = Compare::ModifiedAt(RECORD, found.map_or(0, |found| found.modified));
+        Next::Send(Self { step: self.step.clone(), record: Some(unchanged) })
+    }
+
+    fn on_lock(&self, holder: &mut Holder, response: &Response) -> Next {
         let (found, done) = (response.reply.found(), |revision| Next::End(LockOutcome::Done(revision)));
         let held = found.filter(|lock| holder.holds(lock, response.lease)).map(|lock| lock.modified);
         let names_another = found.is_some_and(|lock| !holder.is_named_in(lock));
         let rewrite_own = |updates| Next::Send(Self::rewrite(found, Overwrite::OwnOrFree, updates, MAX_ATTEMPTS));
-        match (&self.0, held) {
+        match (&self.step, held) {
             (Step::Create(_) | Step::Rewrite { .. } | Step::TakeOver { .. }, _) if response.reply.succeeded => {
                 done(response.revision)
             }
@@ -299,7 +353,7 @@ impl Operation {
         let lock = own.map(|lock| lock.modified);
         holder.released_before = holder.released;
         holder.released = lock.or(holder.released);
-        Next::Send(Self(Step::Release { lock, status, updates, attempts_left }))
+        Next::Send(Self::new(Step::Release { lock, status, updates, attempts_left }))
     }
 }
 

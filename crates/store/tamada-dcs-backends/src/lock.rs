@@ -39,11 +39,12 @@ pub fn updates(pending: &PendingWrites) -> Updates {
 
 pub fn begin(intent: Intent, pending: &PendingWrites) -> Operation {
     let updates = updates(pending);
-    match intent {
+    let operation = match intent {
         Intent::Acquire => Operation::acquire(updates),
         Intent::Renew => Operation::renew(updates),
         Intent::Take => Operation::take(updates),
-    }
+    };
+    operation.following(pending.seen_record.clone())
 }
 
 /// Sends transactions until the operation has a result. Shrinks `pending` if a renewal had to leave keys out.

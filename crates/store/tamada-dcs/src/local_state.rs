@@ -6,6 +6,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
+use tamada_dcs_lock::known::SeenRecord;
 use tamada_model::{DcsScope, DcsTimeouts, KeyVersion, MemberName};
 use tamada_os::locked;
 use tamada_wire::keys::{Entry, FAILSAFE, RENEWAL, STATUS, member_key, status_json};
@@ -98,14 +99,16 @@ pub struct Published {
 /// The keys that are written together with the lock: its record, and those of a renewal that have changed.
 #[derive(Clone, Default, Debug)]
 pub struct PendingWrites {
+    /// The record that the new one follows.
+    pub seen_record: SeenRecord,
     renewal: Option<String>,
     status: Option<String>,
     failsafe: Option<String>,
 }
 
 impl PendingWrites {
-    pub(crate) fn set_renewal(&mut self, record: String) {
-        self.renewal = Some(record);
+    pub(crate) fn set_renewal(&mut self, record: String, seen: SeenRecord) {
+        (self.renewal, self.seen_record) = (Some(record), seen);
     }
 
     fn has_status(&self) -> bool {
@@ -222,9 +225,9 @@ impl LocalState {
         let status = renewal.status.as_ref().map(status_json);
         let failsafe = renewal.failsafe.as_ref().map(|members| tamada_wire::json::compact(&members.clone().into()));
         PendingWrites {
-            renewal: None,
             status: status.filter(|value| last_written.status.as_ref() != Some(value)),
             failsafe: failsafe.filter(|value| last_written.failsafe.as_ref() != Some(value)),
+            ..PendingWrites::default()
         }
     }
 

@@ -5,7 +5,7 @@
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use tamada_dcs_lock::known::{KnownLock, Reading, Recovery, Reset};
+use tamada_dcs_lock::known::{KnownLock, Reading, Recovery, Reset, SeenRecord};
 use tamada_model::{Cluster, MemberName, Mono, ShutdownPosition, Takeover};
 use tamada_os::clock::{Deadline, mono};
 use tamada_os::locked;
@@ -118,7 +118,7 @@ impl SharedLock {
         deadline: Deadline,
     ) -> WriteResult<()> {
         let deadline = deadline.min(Deadline::after(mono().until(lease_end)));
-        let result = self.write(backend, &LockClaim::Take, reset, deadline).await;
+        let result = self.write(backend, &LockClaim::Take, SeenRecord::Unread, reset, deadline).await;
         let other = found.leader_name().filter(|name| *name != backend.local().me());
         if let (WriteResult::Done(_), Some(other)) = (&result, other) {
             warn!("the restored leader key named {other}; replaced it, because this member's lease is still running");
@@ -136,6 +136,8 @@ impl SharedLock {
                 true => self.read(backend, deadline).await.map(drop),
                 false => Ok(()),
             };
+            // This comes first, so that a concurrent read cannot make the write follow an unchecked record.
+            let seen = self.known().seen_record();
             let is_allowed = match claim {
                 LockClaim::Acquire | LockClaim::Renew(_) => self.known().may_acquire(mono()),
                 LockClaim::Take | LockClaim::TakeOver(_) => self.known().may_take(mono()),
@@ -144,7 +146,7 @@ impl SharedLock {
                 Err(ReadError::Indeterminate(reason)) => WriteResult::Indeterminate(reason),
                 Err(ReadError::Failed(error) | ReadError::Recovering(error)) => WriteResult::Failed(error),
                 Ok(()) if backend.last_reset() != reset => continue,
-                Ok(()) if is_allowed => self.write(backend, &claim, reset, deadline).await,
+                Ok(()) if is_allowed => self.write(backend, &claim, seen, reset, deadline).await,
                 Ok(()) => self.record(backend, WriteResult::Conflict),
             };
             let is_interrupted = backend.last_reset() != reset && !deadline.has_passed();
@@ -162,6 +164,7 @@ impl SharedLock {
         &self,
         backend: &T,
         claim: &LockClaim,
+        seen: SeenRecord,
         reset: Reset,
         deadline: Deadline,
     ) -> LockResult {
@@ -171,7 +174,7 @@ impl SharedLock {
             LockClaim::Renew(renewal) => backend.local().pending_writes(renewal),
             LockClaim::Acquire | LockClaim::Take | LockClaim::TakeOver(_) => PendingWrites::default(),
         };
-        pending.set_renewal(self.next_record(Some(announced)));
+        pending.set_renewal(self.next_record(Some(announced)), seen);
         let result = match claim {
             LockClaim::Acquire => backend.lock(Intent::Acquire, &mut pending, deadline).await,
             LockClaim::Renew(_) => backend.lock(Intent::Renew, &mut pending, deadline).await,

@@ -24,7 +24,7 @@ impl Client {
         let ttl = self.lease.usable(self.ttl).map_or(self.ttl, |_| self.ttl.min(self.granted_ttl()));
         let record = self.known.next_record(Some(ttl), sequence_floor(now)).into();
         updates.claim = Some(WrittenLock { record, started: now, ttl, reset: self.reset });
-        self.lock(begin(updates.values()), updates, now)
+        self.lock(begin(updates.values()).following(self.known.seen_record()), updates, now)
     }
 
     /// Carries out what [`KnownLock`](tamada_dcs_lock::known::KnownLock) makes of a read. The caller reads again after

@@ -33,3 +33,11 @@ fn fixed_seeds_with_extensions_violate_no_invariant() {
     });
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
+
+/// In both runs the key is deleted after a fast failover, and a former leader renews before it has read again.
+#[test]
+fn a_former_leader_does_not_create_the_lock_of_a_takeover_again() {
+    for seed in [11_579_676_757_043_898, 13_829_277_547_535_056] {
+        assert_eq!(campaign::run(seed, Mutation::none()).violation.map(|what| what.to_string()), None, "seed {seed}");
+    }
+}

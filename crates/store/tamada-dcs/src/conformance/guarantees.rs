@@ -15,7 +15,8 @@ pub struct Guarantees {
     pub atomic_release: bool,
     /// A release that arrives late does not delete a lock that the same process has acquired or renewed since.
     pub late_release_is_harmless: bool,
-    /// One transaction can replace the lock and `/sync`, as `fast_failover` needs.
+    /// One transaction can replace the lock and `/sync`, as `fast_failover` needs. A write of a missing lock also
+    /// compares the `renewal` key.
     pub takeover: bool,
 }
 

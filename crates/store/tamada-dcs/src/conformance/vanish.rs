@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use tamada_model::{LostLock, MemberName};
 
-use super::{CheckResult, Fixture, TIMEOUT, conflict, done, expect, expect_eq, leader, member_record, read_cluster};
+use super::{
+    CheckResult, Fixture, TIMEOUT, conflict, done, expect, expect_eq, is_free, leader, member_record, read_cluster,
+};
 use crate::{Dcs, Renewal, WriteResult};
 
 enum Loss {
@@ -67,6 +69,32 @@ pub async fn a_new_client_waits_for_a_vanished_lock_until_that_is_dismissed(fixt
     conflict(b.take_leader(TIMEOUT).await)?;
     b.dismiss_lost_lock(&lost);
     done(b.acquire_leader(TIMEOUT).await).map(drop)
+}
+
+/// As after a stall of its host, the former leader renews before it has read anything.
+pub async fn a_former_leader_does_not_create_its_successors_vanished_lock(fixture: Fixture) -> CheckResult {
+    let (a, b) = (fixture.open_with_short_ttl("a"), fixture.open("b"));
+    done(a.acquire_leader(TIMEOUT).await)?;
+    fixture.wait_until("the lock is free", &b, is_free).await?;
+    done(b.acquire_leader(TIMEOUT).await)?;
+    fixture.backend.delete_lock(fixture.scope).await;
+    conflict(a.renew_leader(Renewal::default(), TIMEOUT).await)?;
+    done(b.renew_leader(Renewal::default(), TIMEOUT).await).map(drop)
+}
+
+/// The former leader's own lease still runs, as after a fast failover, and the candidate's read is recent.
+pub async fn a_lock_that_came_and_vanished_since_the_last_read_is_not_created(fixture: Fixture) -> CheckResult {
+    let (a, b, c) = (fixture.open("a"), fixture.open("b"), fixture.open("c"));
+    read_cluster(&c).await?;
+    done(a.acquire_leader(TIMEOUT).await)?;
+    read_cluster(&a).await?;
+    done(b.take_leader(TIMEOUT).await)?;
+    read_cluster(&b).await?;
+    done(b.renew_leader(Renewal::default(), TIMEOUT).await)?;
+    fixture.backend.delete_lock(fixture.scope).await;
+    conflict(a.renew_leader(Renewal::default(), TIMEOUT).await)?;
+    conflict(c.acquire_leader(TIMEOUT).await)?;
+    done(b.renew_leader(Renewal::default(), TIMEOUT).await).map(drop)
 }
 
 pub async fn the_holder_retakes_a_vanished_lock_and_releases_it(fixture: Fixture) -> CheckResult {
