@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tamada_model::Ctl;
+use tamada_model::{Ctl, LoginObstacle};
 use tamada_wire::diagnostics::{Login, Verdict};
 
 use super::{Input, hba_source, trials};
@@ -19,8 +19,8 @@ pub fn logins(input: &Input<'_>, findings: &mut Findings) -> String {
                 Verdict::NotAdmitted | Verdict::Failed if rules_will_change(input, &login.member) => {
                     Verdict::Unsupported
                 }
-                // `admission` reports why that server keeps all logins waiting.
-                Verdict::Unknown if has_login_problem(input, &login.member) => continue,
+                // `admission` reports the lock, which says nothing about this login.
+                Verdict::Unknown if logins_wait_for_lock(input, &login.member) => continue,
                 verdict => verdict,
             };
             by_verdict.entry(verdict).or_default().push((name, login));
@@ -69,9 +69,12 @@ pub fn logins(input: &Input<'_>, findings: &mut Findings) -> String {
     passed
 }
 
-fn has_login_problem(input: &Input<'_>, name: &str) -> bool {
+fn logins_wait_for_lock(input: &Input<'_>, name: &str) -> bool {
     let member = input.cluster.members.iter().find(|member| member.name.as_str() == name);
-    member.and_then(|member| member.facts()).is_some_and(|facts| facts.login.is_some())
+    member
+        .and_then(|member| member.facts())
+        .and_then(|facts| facts.login.as_ref())
+        .is_some_and(|it| it.obstacle == LoginObstacle::Lock)
 }
 
 fn rules_will_change(input: &Input<'_>, name: &str) -> bool {
