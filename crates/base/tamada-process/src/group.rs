@@ -22,9 +22,8 @@ pub struct ProcessGroup {
 
 impl ProcessGroup {
     /// Isolates the program as [`spawner::spawn`] does. The killer keeps the agent's OOM score.
-    pub async fn spawn(mut command: Command) -> io::Result<(Child, Self)> {
-        spawner::isolate(&mut command);
-        spawner::run(&spawner::POOL, move || Self::spawn_here(&mut command)).await
+    pub async fn spawn(command: Command) -> io::Result<(Child, Self)> {
+        spawner::spawn_isolated(command, Self::spawn_here).await
     }
 
     /// Blocks. The program is killed when the calling thread ends.

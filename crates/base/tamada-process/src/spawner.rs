@@ -18,28 +18,43 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const THREADS: usize = 16;
 
 /// No thread ends, because a child's parent-death signal follows the thread that has started it.
-pub(crate) static POOL: Pool = Pool::new("spawner", Size { least: 1, kept: THREADS, most: THREADS });
+static POOL: Pool = Pool::new("spawner", Size { least: 1, kept: THREADS, most: THREADS });
 /// The guard must not wait behind programs that hang.
 static GUARD_POOL: Pool = Pool::new("guard-spawner", Size { least: 1, kept: 1, most: 1 });
 
 /// Starts a program without the agent's passwords, its protection and its raised limit on open files.
-pub async fn spawn(mut command: Command) -> io::Result<Child> {
-    isolate(&mut command);
-    spawn_on(&POOL, command).await
+pub async fn spawn(command: Command) -> io::Result<Child> {
+    spawn_isolated(command, Unclaimed::spawn).await.map(Unclaimed::claim)
+}
+
+/// Like [`spawn`], with the caller's own last step. Its result is dropped if the caller has given up.
+pub(crate) async fn spawn_isolated<T: Send + 'static>(
+    mut command: Command,
+    spawn: fn(&mut Command) -> io::Result<T>,
+) -> io::Result<T> {
+    file_limit::restore_in(command.as_std_mut());
+    tamada_os::protection::withhold_from(command.as_std_mut());
+    secrets::hide_from(&mut command);
+    run(&POOL, move || spawn(&mut command)).await
 }
 
 /// Starts the guard, which needs the agent's protection.
-pub async fn spawn_guard(command: Command) -> io::Result<Child> {
-    spawn_on(&GUARD_POOL, command).await
-}
-
-async fn spawn_on(pool: &'static Pool, mut command: Command) -> io::Result<Child> {
-    let mut started = run(pool, move || command.spawn().map(|child| Unclaimed(Some(child)))).await?;
-    Ok(started.0.take().expect("it is claimed only here"))
+pub async fn spawn_guard(mut command: Command) -> io::Result<Child> {
+    run(&GUARD_POOL, move || Unclaimed::spawn(&mut command)).await.map(Unclaimed::claim)
 }
 
 /// Kills a program that starts after its caller has given up. A callback would otherwise act on a former role.
 struct Unclaimed(Option<Child>);
+
+impl Unclaimed {
+    fn spawn(command: &mut Command) -> io::Result<Self> {
+        command.spawn().map(|child| Self(Some(child)))
+    }
+
+    fn claim(mut self) -> Child {
+        self.0.take().expect("it is claimed only here")
+    }
+}
 
 impl Drop for Unclaimed {
     fn drop(&mut self) {
@@ -48,14 +63,8 @@ impl Drop for Unclaimed {
     }
 }
 
-pub(crate) fn isolate(command: &mut Command) {
-    file_limit::restore_in(command.as_std_mut());
-    tamada_os::protection::withhold_from(command.as_std_mut());
-    secrets::hide_from(command);
-}
-
 /// Runs `spawn` within the caller's runtime. If the caller has given up, its result is dropped.
-pub(crate) async fn run<T: Send + 'static>(
+async fn run<T: Send + 'static>(
     pool: &'static Pool,
     spawn: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
