@@ -4,6 +4,10 @@
 //! on a thread of its own. A hung operation keeps its thread, so the threads are limited: the next probe waits for the
 //! same permit and times out too.
 //!
+//! Tokio's blocking pool would not do, because it can be exhausted: when the DCS and DNS are both down, the host name
+//! lookups for failsafe requests hang in it. A disk probe would then find no thread, and a healthy primary would be
+//! stopped because its data seems unreadable.
+//!
 //! A few threads and file descriptors are kept in reserve. Releasing commits takes a write of `postgresql.conf`, and a
 //! host on which commits pile up may have no task or descriptor left.
 
@@ -123,17 +127,6 @@ impl Turn {
     }
 }
 
-/// Runs an operation whose caller limits the wait.
-///
-/// Tokio's blocking pool would not do, because it can be exhausted: when the DCS and DNS are both down, the host name
-/// lookups for failsafe requests hang in it. A disk probe would then find no thread, and a healthy primary would be
-/// stopped because its data seems unreadable.
-pub fn run_without_timeout<T: Send + 'static>(
-    work: impl FnOnce() -> T + Send + 'static,
-) -> impl Future<Output = Result<T, DiskError>> {
-    erased(work, run_on_pool)
-}
-
 async fn within(timeout: Duration, run: impl Future<Output = Result<Output, DiskError>>) -> Result<Output, DiskError> {
     tokio::time::timeout(timeout, run).await.unwrap_or(Err(DiskError::TimedOut(timeout)))
 }
@@ -141,7 +134,8 @@ async fn within(timeout: Duration, run: impl Future<Output = Result<Output, Disk
 fn spawn(task: Task) -> Result<(), DiskError> {
     let with_descriptors = move || {
         free_descriptors();
-        task();
+        // The panic hook has reported a detached task's panic.
+        let _ = catch_unwind(AssertUnwindSafe(task));
         if POOL.running_tasks() == 1 {
             reserve_descriptors();
         }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use tamada_model::PostgresConfig;
 use tamada_pg_client::hba::line::{has_secret, reads_a_file};
 use tamada_process::child;
-use tamada_process::disk::{Turn, run_without_timeout};
+use tamada_process::disk::{self, Turn};
 
 use super::Hba;
 use crate::PgError;
@@ -67,7 +67,7 @@ impl Hba {
         let config = self.config.get();
         let scratch = tokio::time::timeout(TIMEOUT, async {
             let turn = self.checks.turn().await;
-            run_without_timeout(move || Scratch::create(&config, &rules, turn)).await
+            disk::run(Duration::MAX, move || Scratch::create(&config, &rules, turn)).await
         });
         scratch.await.map_err(|_| PgError::TimedOut(TIMEOUT))??
     }

@@ -14,7 +14,7 @@ use std::time::Duration;
 use rustix::process::Signal;
 use tamada_os::clock::{Deadline, mono};
 use tamada_process::child::signal_all;
-use tamada_process::disk::run_without_timeout;
+use tamada_process::disk;
 use tamada_process::table;
 use tamada_process::watched::settled;
 
@@ -68,8 +68,7 @@ fn is_client(title: &str) -> bool {
 /// Suspends the sessions, and sends SIGINT. If the titles cannot be read, all children count as sessions.
 pub(crate) async fn request_fast_shutdown(postmaster: &Postmaster) -> io::Result<Suspended> {
     let pid = postmaster.pid;
-    let found = tokio::time::timeout(TITLES_TIMEOUT, run_without_timeout(move || of(pid).collect())).await;
-    let found: Option<Vec<i32>> = found.ok().and_then(Result::ok);
+    let found: Option<Vec<i32>> = disk::run(TITLES_TIMEOUT, move || of(pid).collect()).await.ok();
     let has_auxiliary = found.is_none();
     let mut sessions = found.unwrap_or_else(|| table::children(pid));
     sessions.retain(|session| table::stat(*session).is_some_and(|stat| stat.parent == pid && !stat.stopped));
