@@ -25,6 +25,8 @@ pub use libraries::ClusterLibraries;
 pub(crate) use libraries::LIBRARIES;
 use stakes::Stakes;
 
+const SESSION: &str = "equivalence";
+
 /// No further database is visited after this time. Their order is random, so later surveys reach the others.
 const TIME_LIMIT: Duration = Duration::from_secs(300);
 /// `CREATE DATABASE` and `DROP DATABASE` wait 5 s for other sessions to end. A statement that begins at this limit
@@ -159,7 +161,7 @@ impl Surveyor {
 
     async fn visit_all(&self, cluster: &ClusterLibraries, before: &Survey) -> Result<Survey, PgError> {
         let (deadline, mut survey) = (Deadline::after(TIME_LIMIT), Survey::default());
-        let mut client = self.survey_session(None).await?;
+        let mut client = self.connector.connect_quietly(SESSION, None).await?;
         let databases = Database::list(&mut client).await?;
         let libraries = libraries::Installed::read(&mut client, cluster, &mut survey).await?;
         survey.read_server_stakes(&mut client, before).await?;
@@ -201,7 +203,7 @@ impl Surveyor {
         }
         if left_out.iter().any(|(_, it)| !it.is_due_to_hba) {
             // `DROP DATABASE` can end a visit with many different errors.
-            let remaining = Database::list(&mut self.survey_session(None).await?).await?;
+            let remaining = Database::list(&mut self.connector.connect_quietly(SESSION, None).await?).await?;
             let remaining = BTreeSet::from_iter(remaining.into_iter().map(|database| database.name));
             left_out.retain(|(name, _)| remaining.contains(*name));
             survey.by_database.retain(|name, _| remaining.contains(name));
@@ -223,7 +225,7 @@ impl Surveyor {
         if let Some(unmet) = host.locales.known_refusal(database) {
             return Ok(vec![unmet]);
         }
-        let session = self.survey_session(Some(&database.name)).await;
+        let session = self.connector.connect_quietly(SESSION, Some(&database.name)).await;
         host.logged_logins += usize::from(session.is_err() || database.other_version.is_some());
         let mut client = match session {
             Ok(client) => client,
@@ -243,10 +245,6 @@ impl Surveyor {
             Ok(unmet)
         };
         Deadline::after(SESSION_LIMIT).limit(read).await.unwrap_or(Err(PgError::TimedOut(SESSION_LIMIT)))
-    }
-
-    async fn survey_session(&self, database: Option<&str>) -> Result<Client, PgError> {
-        self.connector.connect_quietly("equivalence", database).await
     }
 }
 
