@@ -5,7 +5,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Seek as _};
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, FileTypeExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -29,6 +29,15 @@ pub(crate) enum Unused {
     Unwritable(String),
 }
 
+impl Unused {
+    pub fn add_to(self, restart: &mut PendingRestart, unapplied: &mut PendingConfiguration) {
+        match self {
+            Self::UntilRestart(change) => restart.extend([(SETTING.to_owned(), change)]),
+            Self::Unwritable(why) => unapplied.extend([(SETTING.to_owned(), why)]),
+        }
+    }
+}
+
 impl Postgres {
     /// `None` without the setting. A file that cannot be opened does not prevent the start.
     pub(crate) async fn open_log_file(&self) -> Option<File> {
@@ -50,40 +59,27 @@ impl Postgres {
             self.0.server.with(|server| server.unused_log_file = None);
             return Ok(());
         };
-        let stderr_owner = postmaster.filter(|_| !self.0.stalls.copies_output());
-        let work = move || {
-            let (unused, rotated) = match open(&path) {
-                Ok(file) => {
-                    let change = stderr_owner.and_then(|pid| other_destination(pid, &file, &path));
-                    (change.map(Unused::UntilRestart), rotate(file, &path, config.log_max_bytes, postmaster))
-                }
-                Err(error) => {
-                    let truncated = deleted_file(postmaster, &path).map_or(Ok(()), |held| held.set_len(0));
-                    (
-                        Some(Unused::Unwritable(format!(
-                            "cannot open {}, which the member's own file names: {error}",
-                            path.display()
-                        ))),
-                        truncated,
-                    )
-                }
-            };
-            (unused, rotated.map_err(PgError::file("rotating", &path)))
-        };
+        let work = move || maintain(&path, config.log_max_bytes, postmaster);
         let (unused, rotated) = self.0.files.disk.run(Duration::MAX, work).await?;
         if self.postmaster().map(|postmaster| postmaster.pid) == postmaster {
             self.0.server.with(|server| server.unused_log_file = unused);
         }
         rotated
     }
+}
 
-    pub(crate) fn add_unused_log_file(&self, restart: &mut PendingRestart, unapplied: &mut PendingConfiguration) {
-        match self.0.server.with(|server| server.unused_log_file.clone()) {
-            Some(Unused::UntilRestart(change)) => restart.extend([(SETTING.to_owned(), change)]),
-            Some(Unused::Unwritable(why)) => unapplied.extend([(SETTING.to_owned(), why)]),
-            None => {}
+fn maintain(path: &Path, max_bytes: u64, postmaster: Option<i32>) -> (Option<Unused>, Result<(), PgError>) {
+    let (unused, rotated) = match open(path) {
+        Ok(file) => {
+            let change = postmaster.and_then(|pid| other_destination(pid, &file, path));
+            (change.map(Unused::UntilRestart), rotate(file, path, max_bytes, postmaster))
         }
-    }
+        Err(error) => {
+            let why = format!("cannot open {}, which the member's own file names: {error}", path.display());
+            (Some(Unused::Unwritable(why)), deleted_file(postmaster, path).map_or(Ok(()), |held| held.set_len(0)))
+        }
+    };
+    (unused, rotated.map_err(PgError::file("rotating", path)))
 }
 
 fn open(path: &Path) -> io::Result<File> {
@@ -91,16 +87,22 @@ fn open(path: &Path) -> io::Result<File> {
     File::options().create(true).read(true).append(true).mode(0o600).open(path)
 }
 
-fn stderr_of(postmaster: i32) -> PathBuf {
-    PathBuf::from(format!("/proc/{postmaster}/fd/2"))
+fn stderr_of(pid: i32) -> PathBuf {
+    PathBuf::from(format!("/proc/{pid}/fd/2"))
 }
 
-/// `None` if the server writes to the file, or to its logging collector.
+/// `None` if the server writes to the file, to its logging collector, or to a pipe whose reader has the file as its
+/// standard error, as after repeated crashes.
 fn other_destination(postmaster: i32, file: &File, path: &Path) -> Option<ChangedValue> {
     let (stderr, identity) = (stderr_of(postmaster), |metadata: fs::Metadata| (metadata.dev(), metadata.ino()));
+    let (output, file) = (fs::metadata(&stderr).ok()?, identity(file.metadata().ok()?));
+    let (is_pipe, output) = (output.file_type().is_fifo(), identity(output));
+    let is_open_as = |link: PathBuf, wanted| fs::metadata(link).is_ok_and(|found| identity(found) == wanted);
     let is_collector = |pid: i32| table::is_auxiliary(&table::title(pid), "logger");
-    if identity(fs::metadata(&stderr).ok()?) == identity(file.metadata().ok()?)
+    let copies = |pid: i32| is_open_as(format!("/proc/{pid}/fd/0").into(), output) && is_open_as(stderr_of(pid), file);
+    if output == file
         || table::children(postmaster).into_iter().any(is_collector)
+        || is_pipe && table::all().iter().any(|stat| copies(stat.pid))
     {
         return None;
     }
@@ -151,4 +153,25 @@ fn copy_and_truncate(file: &mut File, path: &Path, max_bytes: u64) -> io::Result
     }
     kept.into_iter().rev().try_for_each(|number| fs::rename(numbered(number), numbered(number + 1)))?;
     copied.map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::{Command, Stdio};
+
+    use super::*;
+
+    #[test]
+    fn a_pipe_is_no_other_destination_if_its_reader_writes_to_the_file() {
+        let dir = tamada_testing::servers::TempDir::new("log-pipe");
+        let path = dir.path().join("postgresql.log");
+        let file = open(&path).unwrap();
+        for (output, is_other) in [(Stdio::from(file.try_clone().unwrap()), false), (Stdio::null(), true)] {
+            let (reader, writer) = io::pipe().unwrap();
+            let mut copier = Command::new("cat").stdin(reader).stderr(output).spawn().unwrap();
+            let mut server = Command::new("cat").stdin(Stdio::piped()).stderr(writer).spawn().unwrap();
+            assert_eq!(other_destination(server.id().cast_signed(), &file, &path).is_some(), is_other);
+            assert!(server.wait().unwrap().success() && copier.wait().unwrap().success());
+        }
+    }
 }

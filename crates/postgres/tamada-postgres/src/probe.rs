@@ -95,9 +95,7 @@ impl Postgres {
         let waits = self.0.waits.update(&answers);
         let outdated_binary = self.0.process.outdated_binary();
         let LifecycleState { role, state, callback_called, .. } = self.0.lifecycle.get();
-        let (mut pending_restart, mut pending) =
-            self.0.conf.with(|conf| (conf.pending_restart.clone(), conf.pending.all()));
-        self.add_unused_log_file(&mut pending_restart, &mut pending);
+        let (pending_restart, pending) = self.0.configurator.pending();
         let (refused_slots, copied_slots) = self
             .0
             .server

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
-use tamada_model::{PostgresConfig, Role, Unverified, units};
+use tamada_model::{PendingConfiguration, PendingRestart, PostgresConfig, Role, Unverified, units};
 use tamada_process::child;
 
 use super::access::AccessFile;
@@ -136,6 +136,15 @@ impl Configurator {
         Ok(child::output(command, TIMEOUT).await?)
     }
 
+    /// The settings that wait for a restart, and those that could not be applied.
+    pub(crate) fn pending(&self) -> (PendingRestart, PendingConfiguration) {
+        let (mut restart, mut unapplied) = self.conf.with(|conf| (conf.pending_restart.clone(), conf.pending.all()));
+        if let Some(unused) = self.server.with(|server| server.unused_log_file.clone()) {
+            unused.add_to(&mut restart, &mut unapplied);
+        }
+        (restart, unapplied)
+    }
+
     /// `None` until the server has reloaded with `config`, and the agent has checked the result.
     pub async fn applied(&self, config: &PostgresConfig) -> Option<Applied> {
         // A file may have changed since the last HA cycle, for example by `ALTER SYSTEM`.
@@ -144,7 +153,7 @@ impl Configurator {
         if *self.config.get() != *config || !self.conf.with(|conf| conf.schedule.is_settled()) {
             return None;
         }
-        let (restart, pending) = self.conf.with(|conf| (conf.pending_restart.clone(), conf.pending.all()));
+        let (restart, pending) = self.pending();
         let (valid, _) = self.valid_parameters(config, self.lifecycle.role()).await;
         let pending_restart = restart.into_iter().chain(self.process.outdated_binary()).map(|(name, _)| name).collect();
         let (mut problems, mut warnings) = (Vec::new(), Vec::new());

@@ -121,11 +121,6 @@ impl Stalls {
         Some(writer)
     }
 
-    /// Whether the server's standard error is the pipe from [`Self::crash_output`].
-    pub(crate) fn copies_output(&self) -> bool {
-        self.crashes(|crashes| crashes.output.is_some())
-    }
-
     /// `is_down`: this probe has found no postmaster, and has read `pg_control` since.
     pub(super) async fn count_crashes(&self, probe: &Probe, is_down: bool) {
         let state = self.data.with(|data| data.control.as_ref().map(|control| control.state));
