@@ -188,7 +188,7 @@ pub const CHECKS: &[Check] = checks! {
         the_lock_of_a_deleted_cluster_is_not_taken_during_its_lease
         a_new_client_waits_for_a_vanished_lock_until_that_is_dismissed
         a_former_leader_does_not_create_its_successors_vanished_lock
-        a_lock_that_came_and_vanished_since_the_last_read_is_not_created [takes_over]
+        a_lock_that_came_and_vanished_unseen_is_not_created [takes_over]
         the_holder_retakes_a_vanished_lock_and_releases_it
         the_watch_dates_a_renewal_without_a_notification;
     member:

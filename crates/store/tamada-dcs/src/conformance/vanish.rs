@@ -83,7 +83,7 @@ pub async fn a_former_leader_does_not_create_its_successors_vanished_lock(fixtur
 }
 
 /// The former leader's own lease still runs, as after a fast failover, and the candidate's read is recent.
-pub async fn a_lock_that_came_and_vanished_since_the_last_read_is_not_created(fixture: Fixture) -> CheckResult {
+pub async fn a_lock_that_came_and_vanished_unseen_is_not_created(fixture: Fixture) -> CheckResult {
     let (a, b, c) = (fixture.open("a"), fixture.open("b"), fixture.open("c"));
     read_cluster(&c).await?;
     done(a.acquire_leader(TIMEOUT).await)?;
