@@ -282,12 +282,6 @@ impl Connector {
         self.logins().with(|logins| logins.check_is_useful())
     }
 
-    /// Fails while logins wait for a lock here. A standby replays the locks on shared catalogs, so they then wait on the
-    /// other members too.
-    pub(crate) fn check_logins_pass(&self) -> Result<(), PgError> {
-        self.logins().with(|logins| logins.check_is_not_queued())
-    }
-
     pub(crate) fn logins(&self) -> Guarded<Logins> {
         self.server.with(|server| server.logins.clone())
     }

@@ -60,13 +60,13 @@ fn check_key(credentials: &Credentials, host: &str) -> Result<(), PgError> {
 
 impl Inspector {
     pub async fn try_replication_login(&self, host: &str, port: u16) -> Result<(), PgError> {
-        self.connector.check_logins_pass()?;
+        self.connector.logins().with(|logins| logins.check_catalogs_are_unlocked())?;
         self.connector.connect_replication_to(host, port).await?.query("IDENTIFY_SYSTEM").await?;
         check_key(&self.config.get().replication, host)
     }
 
     pub async fn try_rewind_login(&self, host: &str, port: u16) -> Result<(), PgError> {
-        self.connector.check_logins_pass()?;
+        self.connector.logins().with(|logins| logins.check_catalogs_are_unlocked())?;
         let config = self.config.get();
         self.connector.connect_as(rewind_credentials(&config), host, port).await?.query(REWIND_CALLS).await?;
         check_key(rewind_credentials(&config), host)
