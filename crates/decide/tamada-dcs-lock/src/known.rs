@@ -437,8 +437,9 @@ impl KnownLock {
     /// A majority has confirmed an extension. Returns whether it counts: a lease that has ended may be expiring, and a
     /// candidate may know that it has ended.
     pub fn on_extended(&mut self, until: Mono, now: Mono) -> bool {
-        self.held_until = self.own_lease(now).map(|before| before.max(until));
-        self.held_until.is_some()
+        let Some(before) = self.own_lease(now) else { return false };
+        self.held_until = Some(before.max(until));
+        true
     }
 
     /// This member is about to release the lock, or another member holds it or may have taken it over.

@@ -151,7 +151,7 @@ impl Operation {
         Self { step, record: None }
     }
 
-    /// Makes an acquisition or a renewal create a missing lock only if no other member has begun a lease since the
+    /// Makes an acquisition or a renewal create a missing lock only if no other member has held the lock since the
     /// record that this client has seen. That member's lock may have vanished before this write arrives.
     #[must_use]
     pub fn following(self, seen: SeenRecord) -> Self {
@@ -284,10 +284,19 @@ impl Operation {
         }
     }
 
-    /// The lock is missing, and its record is not the expected one.
+    /// The lock is missing, and its record is not the expected one. A candidate must read again if another member has
+    /// written the record, or if another member's record was lost. A holder goes on.
     fn on_changed_record(&self, holder: &Holder, found: Option<&Found>) -> Next {
-        let record = found.and_then(|found| parse_renewal(found.value.as_bytes()));
-        if record.is_some_and(|record| record.ttl.is_some() && *record.holder.as_str() != *holder.name) {
+        // A read rejects a record that is not UTF-8, so no read would end that conflict.
+        let parse = |value: &str| {
+            if value.contains(char::REPLACEMENT_CHARACTER) { None } else { parse_renewal(value.as_bytes()) }
+        };
+        let seen = match (&self.step, &self.record) {
+            (Step::Create(_), Some(Compare::HasValue(_, seen))) => parse(seen),
+            _ => None,
+        };
+        let last = found.and_then(|found| parse(&found.value)).or(seen);
+        if last.is_some_and(|record| *record.holder.as_str() != *holder.name) {
             return Next::End(LockOutcome::Conflict);
         }
         let unchanged = Compare::ModifiedAt(RECORD, found.map_or(0, |found| found.modified));

@@ -189,6 +189,7 @@ pub const CHECKS: &[Check] = checks! {
         a_new_client_waits_for_a_vanished_lock_until_that_is_dismissed
         a_former_leader_does_not_create_its_successors_vanished_lock
         a_lock_that_came_and_vanished_unseen_is_not_created [takes_over]
+        a_candidate_reads_again_after_a_release_or_a_loss_of_data [takes_over]
         the_holder_retakes_a_vanished_lock_and_releases_it
         the_watch_dates_a_renewal_without_a_notification;
     member:

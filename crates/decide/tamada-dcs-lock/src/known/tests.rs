@@ -357,4 +357,5 @@ fn only_a_running_lease_is_extended() {
     assert!(known.on_extended(at(150), at(128)));
     assert!(!known.on_extended(at(170), at(150)));
     assert_eq!(known.own_lease(at(150)), None);
+    assert!(!known.must_read(Reset::default(), at(149)) && known.must_read(Reset::default(), at(150)));
 }

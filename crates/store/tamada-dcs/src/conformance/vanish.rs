@@ -97,6 +97,21 @@ pub async fn a_lock_that_came_and_vanished_unseen_is_not_created(fixture: Fixtur
     done(b.renew_leader(Renewal::default(), TIMEOUT).await).map(drop)
 }
 
+/// The candidate's race was judged on keys that no longer hold.
+pub async fn a_candidate_reads_again_after_a_release_or_a_loss_of_data(fixture: Fixture) -> CheckResult {
+    let (a, b) = (fixture.open("a"), fixture.open("b"));
+    for is_wiped in [false, true] {
+        read_cluster(&b).await?;
+        done(a.acquire_leader(TIMEOUT).await)?;
+        match is_wiped {
+            false => done(a.release_leader(None, TIMEOUT).await)?,
+            true => done(fixture.open("operator").delete_cluster(TIMEOUT).await)?,
+        };
+        conflict(b.acquire_leader(TIMEOUT).await)?;
+    }
+    done(a.acquire_leader(TIMEOUT).await).map(drop)
+}
+
 pub async fn the_holder_retakes_a_vanished_lock_and_releases_it(fixture: Fixture) -> CheckResult {
     let (a, b) = (fixture.open("a"), fixture.open("b"));
     done(a.acquire_leader(TIMEOUT).await)?;
