@@ -75,16 +75,24 @@ fn maintain(path: &Path, max_bytes: u64, postmaster: Option<i32>) -> (Option<Unu
             (change.map(Unused::UntilRestart), rotate(file, path, max_bytes, postmaster))
         }
         Err(error) => {
-            let why = format!("cannot open {}, which the member's own file names: {error}", path.display());
-            (Some(Unused::Unwritable(why)), deleted_file(postmaster, path).map_or(Ok(()), |held| held.set_len(0)))
+            let why = format!("cannot open the log file {}: {error}", path.display());
+            // A deleted file keeps its lines until it is full, so that they can be copied once the path is repaired.
+            let is_full = |held: &File| held.metadata().is_ok_and(|metadata| metadata.len() >= max_bytes / PARTS);
+            let held = deleted_file(postmaster, path).filter(is_full);
+            (Some(Unused::Unwritable(why)), held.map_or(Ok(()), |held| held.set_len(0)))
         }
     };
     (unused, rotated.map_err(PgError::file("rotating", path)))
 }
 
 fn open(path: &Path) -> io::Result<File> {
-    path.parent().map_or(Ok(()), |parent| fs::DirBuilder::new().recursive(true).mode(0o700).create(parent))?;
-    File::options().create(true).read(true).append(true).mode(0o600).open(path)
+    let open = || File::options().create(true).read(true).append(true).mode(0o600).open(path);
+    match (open(), path.parent()) {
+        (Err(error), Some(parent)) if error.kind() == io::ErrorKind::NotFound => {
+            fs::DirBuilder::new().recursive(true).mode(0o700).create(parent).and_then(|()| open())
+        }
+        (result, _) => result,
+    }
 }
 
 fn stderr_of(pid: i32) -> PathBuf {

@@ -63,6 +63,12 @@ async fn the_files_stay_within_the_limit_and_keep_the_newest_lines() {
     fs::write(path.parent().unwrap(), "no directory").unwrap();
     log(&node, 120, "with nowhere to go").await;
     assert!(held(2).len() < LIMIT / 10);
+    log(&node, 1, "before the repair").await;
+    let why = node.probe().await.pending_configuration[SETTING].clone();
+    assert!(why.contains("Not a directory"), "{why}");
+    fs::remove_file(path.parent().unwrap()).unwrap();
+    log(&node, 1, "after the repair").await;
+    assert!(fs::read_to_string(&path).unwrap().contains("before the repair"));
 }
 
 #[tokio::test]

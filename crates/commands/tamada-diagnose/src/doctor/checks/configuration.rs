@@ -164,6 +164,10 @@ pub fn settings(input: &Input<'_>, findings: &mut Findings) -> String {
         let hint = match item {
             None => input.why(names[0]),
             Some(Unverified::ITEM) => Unverified::HINT.to_owned(),
+            Some("postgresql.log_file") => {
+                "let the agent's user write that path, or correct it in the member's configuration file and reload"
+                    .to_owned()
+            }
             Some(item) if item.starts_with("slots.") => {
                 format!("correct the cause, or remove the slot: {edit} -s {item}=")
             }
