@@ -251,11 +251,11 @@ impl Connector {
     }
 
     /// A session on another server, with only these credentials.
-    pub async fn connect_as(&self, credentials: &Credentials, host: &str, port: u16) -> Result<Client, PgError> {
+    async fn connect_as(&self, credentials: &Credentials, host: &str, port: u16) -> Result<Client, PgError> {
         connect(&self.remote_target(credentials, host, port)).await
     }
 
-    fn remote_target(&self, credentials: &Credentials, host: &str, port: u16) -> Target {
+    pub fn remote_target(&self, credentials: &Credentials, host: &str, port: u16) -> Target {
         Target {
             host: Host::new(host),
             port,
@@ -268,8 +268,12 @@ impl Connector {
 
     /// A replication session on another server.
     pub async fn connect_replication_to(&self, host: &str, port: u16) -> Result<Client, PgError> {
+        connect(&self.remote_replication_target(host, port)).await
+    }
+
+    pub fn remote_replication_target(&self, host: &str, port: u16) -> Target {
         let config = self.config.get();
-        connect(&Target { host: Host::new(host), port, ..replication_target(&config, &config.replication) }).await
+        Target { host: Host::new(host), port, ..replication_target(&config, &config.replication) }
     }
 
     pub(crate) fn running_postmaster(&self) -> Result<Arc<Postmaster>, PgError> {

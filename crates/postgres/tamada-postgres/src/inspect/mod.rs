@@ -33,6 +33,7 @@ pub struct Inspector {
     connector: Connector,
     lifecycle: Lifecycle,
     server: Guarded<ServerState>,
+    login_turns: Guarded<trials::LoginTurns>,
 }
 
 impl Inspector {
@@ -44,6 +45,7 @@ impl Inspector {
             connector: common.connector.clone(),
             lifecycle: common.lifecycle.clone(),
             server: common.server.clone(),
+            login_turns: Guarded::default(),
         }
     }
 }

@@ -2,12 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use postgres_protocol::escape::escape_identifier;
 use tamada_model::{Credentials, Role};
-use tamada_pg_client::key_refused_by_libpq;
+use tamada_pg_client::{CONNECT_TIMEOUT, Client, Replication, Target, key_refused_by_libpq};
 use tamada_process::{child, pasteable, shell_words};
+use tokio::sync::Mutex;
+use tokio::time::timeout;
 
 use super::Inspector;
 use crate::configure::parameters;
@@ -32,6 +35,12 @@ const NO_SEGMENT: &str = "000000000000000000000000";
 const FILE_MISSING: i32 = 55;
 /// Its exit code while a stop file exists.
 const STOPPED: i32 = 62;
+
+/// The default of `authentication_timeout`, after which the server ends a login that waits.
+const LOGIN_LIMIT: Duration = Duration::from_secs(60);
+
+/// By host, port, and whether the login is for SQL.
+pub(super) type LoginTurns = BTreeMap<(String, u16, bool), Arc<Mutex<()>>>;
 
 /// What the running server would work with as the primary.
 pub struct PrimarySettings {
@@ -60,16 +69,32 @@ fn check_key(credentials: &Credentials, host: &str) -> Result<(), PgError> {
 
 impl Inspector {
     pub async fn try_replication_login(&self, host: &str, port: u16) -> Result<(), PgError> {
-        self.connector.logins().with(|logins| logins.check_catalogs_are_unlocked())?;
-        self.connector.connect_replication_to(host, port).await?.query("IDENTIFY_SYSTEM").await?;
+        self.log_in(self.connector.remote_replication_target(host, port)).await?.query("IDENTIFY_SYSTEM").await?;
         check_key(&self.config.get().replication, host)
     }
 
     pub async fn try_rewind_login(&self, host: &str, port: u16) -> Result<(), PgError> {
-        self.connector.logins().with(|logins| logins.check_catalogs_are_unlocked())?;
         let config = self.config.get();
-        self.connector.connect_as(rewind_credentials(&config), host, port).await?.query(REWIND_CALLS).await?;
+        let target = self.connector.remote_target(rewind_credentials(&config), host, port);
+        self.log_in(target).await?.query(REWIND_CALLS).await?;
         check_key(rewind_credentials(&config), host)
+    }
+
+    /// Opens one login at a time for each server and purpose. A backend that waits for a locked catalog keeps its slot when
+    /// the connection is closed, so the login stays open after its caller has given up, and holds up the next.
+    async fn log_in(&self, target: Target) -> Result<Client, PgError> {
+        let key = (target.host.to_string(), target.port, target.replication == Replication::Off);
+        let turn = self.login_turns.with(|turns| Arc::clone(turns.entry(key).or_default()));
+        let login = async {
+            let turn = turn.lock_owned().await;
+            // Ends with the login, or at its limit.
+            let open = tokio::spawn(timeout(LOGIN_LIMIT, async move {
+                let _turn = turn;
+                Box::pin(Client::open(&target)).await
+            }));
+            open.await.ok()?.ok()
+        };
+        Ok(timeout(CONNECT_TIMEOUT, login).await.ok().flatten().ok_or(PgError::TimedOut(CONNECT_TIMEOUT))??)
     }
 
     /// The statement that gives the user of this section the privilege for whose lack PostgreSQL has sent this error.

@@ -135,17 +135,8 @@ impl Logins {
         match self.overdue() {
             Some(Overdue { awaited: Awaited::Login { preload: Some(_), .. }, .. }) => Ok(()),
             Some(check) => Err(PgError::Stalled(check.awaited.to_string())),
-            None if self.is_queued => Err(waits_for_lock()),
+            None if self.is_queued => Err(PgError::Stalled("logins wait for a lock".to_owned())),
             None => Ok(()),
-        }
-    }
-
-    /// A standby replays the locks on shared catalogs, so logins then wait on the other members too. That does not hold
-    /// for the server's internal locks.
-    pub(crate) fn check_catalogs_are_unlocked(&self) -> Result<(), PgError> {
-        match self.obstacle {
-            Some((LoginObstacle::Lock, _)) if self.is_queued => Err(waits_for_lock()),
-            Some(_) | None => Ok(()),
         }
     }
 
@@ -367,10 +358,6 @@ impl Check {
         let mut client = self.connector.connect_without_libraries(LOGIN_CHECK, StatementTimeout::Short).await?;
         Ok(client.query_rows(PRELOADS).await?)
     }
-}
-
-fn waits_for_lock() -> PgError {
-    PgError::Stalled("logins wait for a lock".to_owned())
 }
 
 /// `pg_hba.conf` often keeps the superuser out of an application's database, which says nothing about its clients.

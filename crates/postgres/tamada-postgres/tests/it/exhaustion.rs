@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
 use tamada_model::*;
-use tamada_postgres::ProbeOptions;
+use tamada_postgres::{PgError, ProbeOptions};
 use tamada_process::child::signal_all;
 use tamada_testing::{poll_for_async, wait_until_async};
 use tokio::task::JoinHandle;
@@ -226,10 +226,24 @@ async fn the_agents_checks_take_no_slots_while_logins_wait_for_a_lock() {
     let obstacle = async || node.postgres.stalls().login_obstacle(true).await;
     wait_until_async(TIMEOUT, "logins wait", async || obstacle().await.filter(|it| it.0 == LoginObstacle::Lock)).await;
 
-    let inspector = node.postgres.inspector();
-    for result in
-        [inspector.hba_rules().await.map(drop), inspector.try_rewind_login("127.0.0.1", node.config.port).await]
-    {
-        assert!(matches!(result, Err(tamada_postgres::PgError::Stalled(_))), "{result:?}");
+    let error = node.postgres.inspector().hba_rules().await.map(drop).unwrap_err();
+    assert!(matches!(error, PgError::Stalled(_)), "{error}");
+}
+
+/// The member that tries the logins cannot know of the lock, which need not have reached its own server.
+#[tokio::test]
+async fn repeated_trials_leave_one_waiting_login_for_each_purpose() {
+    let node = Node::primary("a").await;
+    let (admin, inspector, port) = (node.connect().await, node.postgres.inspector(), node.config.port);
+    let try_both = async || {
+        tokio::join!(inspector.try_replication_login("127.0.0.1", port), inspector.try_rewind_login("127.0.0.1", port))
+    };
+    admin.batch_execute("BEGIN; LOCK pg_authid").await.unwrap();
+    for _ in 0..3 {
+        let results = try_both().await;
+        assert!(matches!(results, (Err(PgError::TimedOut(_)), Err(PgError::TimedOut(_)))), "{results:?}");
     }
+    assert_eq!(column(&admin, "SELECT count(*) FROM pg_locks WHERE NOT granted").await, ["2"]);
+    admin.batch_execute("COMMIT").await.unwrap();
+    wait_until_async(TIMEOUT, "both pass", async || matches!(try_both().await, (Ok(()), Ok(()))).then_some(())).await;
 }
