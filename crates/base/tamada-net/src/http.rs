@@ -226,7 +226,7 @@ async fn connect(
 
 /// A request may wait minutes for its response, as a restart does. Without keepalive probes, it would wait that long for
 /// a host that has lost power, even once the host is back. A server that is only slow answers them in its kernel.
-fn set_socket_options(stream: &TcpStream) -> std::io::Result<()> {
+pub fn set_socket_options(stream: &TcpStream) -> std::io::Result<()> {
     stream.set_nodelay(true)?;
     sockopt::set_tcp_keepidle(stream, KEEPALIVE_INTERVAL)?;
     sockopt::set_tcp_keepintvl(stream, KEEPALIVE_INTERVAL)?;

@@ -53,7 +53,7 @@ pub struct Target {
     /// Command-line options of the session: `-c statement_timeout=2000 …`.
     pub options: String,
     pub replication: Replication,
-    /// The timeout of each query; `None` if the caller enforces its own.
+    /// The timeout of each query, and of opening a TCP connection; `None` if the caller enforces its own.
     pub timeout: Option<Duration>,
     /// An option that is missing here has libpq's default.
     pub ssl: SslOptions,

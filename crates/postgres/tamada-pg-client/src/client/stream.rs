@@ -5,10 +5,12 @@ use std::io;
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::task::{Context, Waker};
+use std::time::Duration;
 
 use bytes::BytesMut;
 use postgres_protocol::message::frontend;
 use tamada_model::libpq::Security;
+use tamada_net::http::set_socket_options;
 use tamada_net::tls::{HandshakeError, TlsStream};
 use tokio::io::{AsyncReadExt as _, AsyncWrite as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UnixStream};
@@ -137,10 +139,16 @@ impl Stream {
     }
 }
 
+/// With [`Target::timeout`], only a host that is alive can keep the login waiting.
 async fn open_tcp(target: &Target) -> Result<TcpStream, ClientError> {
-    let stream = connect_tcp(&target.host.to_string(), target.port).await;
-    let stream = stream.and_then(|stream| stream.set_nodelay(true).map(|()| stream));
-    stream.map_err(|error| unreachable(&target.at(), error))
+    let (host, limit) = (target.host.to_string(), target.timeout.unwrap_or(Duration::MAX));
+    let stream = tokio::time::timeout(limit, connect_tcp(&host, target.port)).await;
+    let configured = |stream: TcpStream| match target.timeout {
+        Some(_) => set_socket_options(&stream).map(|()| stream),
+        None => stream.set_nodelay(true).map(|()| stream),
+    };
+    let stream = stream.map_err(|_| ClientError::TimedOut(limit))?;
+    stream.and_then(configured).map_err(|error| unreachable(&target.at(), error))
 }
 
 /// Sends `SSLRequest`. Reads exactly one byte, so that nothing sent before the handshake can pass for encrypted data.

@@ -36,9 +36,6 @@ const FILE_MISSING: i32 = 55;
 /// Its exit code while a stop file exists.
 const STOPPED: i32 = 62;
 
-/// The default of `authentication_timeout`, after which the server ends a login that waits.
-const LOGIN_LIMIT: Duration = Duration::from_secs(60);
-
 /// By host, port, and whether the login is for SQL.
 pub(super) type LoginTurns = BTreeMap<(String, u16, bool), Arc<Mutex<()>>>;
 
@@ -87,14 +84,14 @@ impl Inspector {
         let turn = self.login_turns.with(|turns| Arc::clone(turns.entry(key).or_default()));
         let login = async {
             let turn = turn.lock_owned().await;
-            // Ends with the login, or at its limit.
-            let open = tokio::spawn(timeout(LOGIN_LIMIT, async move {
+            // Ends when the server answers, or its host does not.
+            let open = tokio::spawn(async move {
                 let _turn = turn;
                 Box::pin(Client::open(&target)).await
-            }));
-            open.await.ok()?.ok()
+            });
+            Ok(open.await.map_err(|_| PgError::Cancelled)??)
         };
-        Ok(timeout(CONNECT_TIMEOUT, login).await.ok().flatten().ok_or(PgError::TimedOut(CONNECT_TIMEOUT))??)
+        timeout(CONNECT_TIMEOUT, login).await.unwrap_or(Err(PgError::TimedOut(CONNECT_TIMEOUT)))
     }
 
     /// The statement that gives the user of this section the privilege for whose lack PostgreSQL has sent this error.

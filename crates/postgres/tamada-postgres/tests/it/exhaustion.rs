@@ -238,12 +238,16 @@ async fn repeated_trials_leave_one_waiting_login_for_each_purpose() {
     let try_both = async || {
         tokio::join!(inspector.try_replication_login("127.0.0.1", port), inspector.try_rewind_login("127.0.0.1", port))
     };
-    admin.batch_execute("BEGIN; LOCK pg_authid").await.unwrap();
-    for _ in 0..3 {
-        let results = try_both().await;
-        assert!(matches!(results, (Err(PgError::TimedOut(_)), Err(PgError::TimedOut(_)))), "{results:?}");
+    // Only a login for SQL reads `pg_database`, and the server never ends that wait.
+    for (catalog, waiting) in [("pg_authid", "2"), ("pg_database", "1")] {
+        admin.batch_execute(&format!("BEGIN; LOCK {catalog}")).await.unwrap();
+        for _ in 0..3 {
+            let (_, rewind) = try_both().await;
+            assert!(matches!(rewind, Err(PgError::TimedOut(_))), "{catalog}: {rewind:?}");
+        }
+        assert_eq!(column(&admin, "SELECT count(*) FROM pg_locks WHERE NOT granted").await, [waiting], "{catalog}");
+        admin.batch_execute("COMMIT").await.unwrap();
+        let both_pass = async || matches!(try_both().await, (Ok(()), Ok(()))).then_some(());
+        wait_until_async(TIMEOUT, "both pass", both_pass).await;
     }
-    assert_eq!(column(&admin, "SELECT count(*) FROM pg_locks WHERE NOT granted").await, ["2"]);
-    admin.batch_execute("COMMIT").await.unwrap();
-    wait_until_async(TIMEOUT, "both pass", async || matches!(try_both().await, (Ok(()), Ok(()))).then_some(())).await;
 }

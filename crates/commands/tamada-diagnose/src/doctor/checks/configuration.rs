@@ -165,7 +165,8 @@ pub fn settings(input: &Input<'_>, findings: &mut Findings) -> String {
             None => input.why(names[0]),
             Some(Unverified::ITEM) => Unverified::HINT.to_owned(),
             Some("postgresql.log_file") => {
-                "let the agent's user write that path, or correct it in the member's configuration file and reload"
+                "let the agent's user write that path, or correct it in the member's configuration file and reload; \
+                 then restart PostgreSQL if a restart is pending"
                     .to_owned()
             }
             Some(item) if item.starts_with("slots.") => {
