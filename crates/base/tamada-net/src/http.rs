@@ -17,12 +17,12 @@ use http_body_util::Full;
 use hyper::body::Bytes;
 use hyper::header::{CONNECTION, CONTENT_TYPE, HOST, HeaderValue, USER_AGENT};
 use hyper::{HeaderMap, Method, Version};
-use rustix::net::sockopt;
 use tamada_os::clock::Deadline;
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::timeout;
 
 use crate::error_chain::chain;
+use crate::socket::set_client_options;
 use crate::tls::{PeerAlert, Reloading, TlsClient};
 use crate::{Detail, Stream};
 use connection::{AnyError, Connection, Message};
@@ -33,8 +33,6 @@ use url::Address;
 const REPEAT_WITHIN: Duration = Duration::from_secs(1);
 /// Includes the TLS handshake. A request may have minutes for its response, and Linux would try a lost host for two.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
-const KEEPALIVE_PROBES: u32 = 5;
 
 #[derive(Clone, Debug)]
 pub struct Request {
@@ -213,7 +211,7 @@ async fn connect(
     deadline: Deadline,
 ) -> Result<Connection, RequestError> {
     let stream = connect_to_any(candidates, deadline).await.map_err(not_sent)?;
-    set_socket_options(&stream).map_err(not_sent)?;
+    set_client_options(&stream).map_err(not_sent)?;
     let peer = stream.peer_addr().map_err(not_sent)?;
     let stream: Box<dyn Stream> = match tls {
         Some(tls) => {
@@ -222,16 +220,6 @@ async fn connect(
         None => Box::new(stream),
     };
     Connection::new(stream, peer).await.map_err(not_sent)
-}
-
-/// A request may wait minutes for its response, as a restart does. Without keepalive probes, it would wait that long for
-/// a host that has lost power, even once the host is back. A server that is only slow answers them in its kernel.
-pub fn set_socket_options(stream: &TcpStream) -> std::io::Result<()> {
-    stream.set_nodelay(true)?;
-    sockopt::set_tcp_keepidle(stream, KEEPALIVE_INTERVAL)?;
-    sockopt::set_tcp_keepintvl(stream, KEEPALIVE_INTERVAL)?;
-    sockopt::set_tcp_keepcnt(stream, KEEPALIVE_PROBES)?;
-    Ok(sockopt::set_socket_keepalive(stream, true)?)
 }
 
 /// Connects to the first address that accepts. Each gets a share of the time, so that one that drops packets leaves some

@@ -8,6 +8,7 @@ pub mod error_chain;
 pub mod http;
 pub mod liveness;
 pub mod resolver;
+pub mod socket;
 pub mod tls;
 
 use tokio::io::{AsyncRead, AsyncWrite};

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use postgres_protocol::message::frontend;
 use tamada_model::libpq::Security;
-use tamada_net::http::set_socket_options;
+use tamada_net::socket::set_client_options;
 use tamada_net::tls::{HandshakeError, TlsStream};
 use tokio::io::{AsyncReadExt as _, AsyncWrite as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UnixStream};
@@ -144,7 +144,7 @@ async fn open_tcp(target: &Target) -> Result<TcpStream, ClientError> {
     let (host, limit) = (target.host.to_string(), target.timeout.unwrap_or(Duration::MAX));
     let stream = tokio::time::timeout(limit, connect_tcp(&host, target.port)).await;
     let configured = |stream: TcpStream| match target.timeout {
-        Some(_) => set_socket_options(&stream).map(|()| stream),
+        Some(_) => set_client_options(&stream).map(|()| stream),
         None => stream.set_nodelay(true).map(|()| stream),
     };
     let stream = stream.map_err(|_| ClientError::TimedOut(limit))?;
