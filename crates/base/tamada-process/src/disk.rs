@@ -133,12 +133,8 @@ async fn within(timeout: Duration, run: impl Future<Output = Result<Output, Disk
 
 fn spawn(task: Task) -> Result<(), DiskError> {
     let with_descriptors = move || {
-        free_descriptors();
-        // The panic hook has reported a detached task's panic.
-        let _ = catch_unwind(AssertUnwindSafe(task));
-        if POOL.running_tasks() == 1 {
-            reserve_descriptors();
-        }
+        let _descriptors = Descriptors::make_room();
+        task();
     };
     POOL.submit(Box::new(with_descriptors)).map_err(DiskError::Thread)
 }
@@ -147,18 +143,28 @@ fn open_null() -> Option<File> {
     File::open("/dev/null").ok()
 }
 
-/// Closes the spare descriptors if a task could not open two files.
-fn free_descriptors() {
-    if open_null().zip(open_null()).is_none() {
-        locked(&SPARE).clear();
+/// A task's claim on the spare descriptors.
+struct Descriptors;
+
+impl Descriptors {
+    /// Closes the spare descriptors if a task could not open two files.
+    fn make_room() -> Self {
+        if open_null().zip(open_null()).is_none() {
+            locked(&SPARE).clear();
+        }
+        Self
     }
 }
 
-/// Only while no other task runs, which may need them.
-fn reserve_descriptors() {
-    let mut spare = locked(&SPARE);
-    let missing = SPARE_DESCRIPTORS - spare.len();
-    spare.extend(std::iter::from_fn(open_null).take(missing));
+impl Drop for Descriptors {
+    /// Opens the spare descriptors again, unless another task runs, which may need them.
+    fn drop(&mut self) {
+        if POOL.running_tasks() == 1 {
+            let mut spare = locked(&SPARE);
+            let missing = SPARE_DESCRIPTORS - spare.len();
+            spare.extend(std::iter::from_fn(open_null).take(missing));
+        }
+    }
 }
 
 async fn run_on_pool(work: Work) -> Result<Output, DiskError> {
