@@ -353,6 +353,9 @@ pub type PendingRestart = BTreeMap<String, ChangedValue>;
 /// Configuration that could not be applied, apart from pending restarts: parameter or file name → reason.
 pub type PendingConfiguration = BTreeMap<String, String>;
 
+/// The name under which both list a log file that the server does not write to.
+pub const LOG_FILE_SETTING: &str = "postgresql.log_file";
+
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ChangedValue {
     pub old: String,

@@ -10,12 +10,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rustix::fs::{FallocateFlags, fallocate};
-use tamada_model::{ChangedValue, PendingConfiguration, PendingRestart};
+use tamada_model::{ChangedValue, LOG_FILE_SETTING, PendingConfiguration, PendingRestart};
 use tamada_process::table;
 
 use crate::{PgError, Postgres};
-
-const SETTING: &str = "postgresql.log_file";
 
 /// The current file is rotated at this fraction of the limit.
 const PARTS: u64 = 10;
@@ -32,8 +30,8 @@ pub(crate) enum Unused {
 impl Unused {
     pub fn add_to(self, restart: &mut PendingRestart, unapplied: &mut PendingConfiguration) {
         match self {
-            Self::UntilRestart(change) => restart.extend([(SETTING.to_owned(), change)]),
-            Self::Unwritable(why) => unapplied.extend([(SETTING.to_owned(), why)]),
+            Self::UntilRestart(change) => restart.extend([(LOG_FILE_SETTING.to_owned(), change)]),
+            Self::Unwritable(why) => unapplied.extend([(LOG_FILE_SETTING.to_owned(), why)]),
         }
     }
 }
@@ -77,12 +75,17 @@ fn maintain(path: &Path, max_bytes: u64, postmaster: Option<i32>) -> (Option<Unu
         Err(error) => {
             let why = format!("cannot open the log file {}: {error}", path.display());
             // A deleted file keeps its lines until it is full, so that they can be copied once the path is repaired.
-            let is_full = |held: &File| held.metadata().is_ok_and(|metadata| metadata.len() >= max_bytes / PARTS);
+            let is_full =
+                |held: &File| held.metadata().is_ok_and(|metadata| metadata.len() >= rotation_size(max_bytes));
             let held = deleted_file(postmaster, path).filter(is_full);
             (Some(Unused::Unwritable(why)), held.map_or(Ok(()), |held| held.set_len(0)))
         }
     };
     (unused, rotated.map_err(PgError::file("rotating", path)))
+}
+
+fn rotation_size(max_bytes: u64) -> u64 {
+    max_bytes / PARTS
 }
 
 fn open(path: &Path) -> io::Result<File> {
@@ -143,7 +146,7 @@ fn rotate(mut file: File, path: &Path, max_bytes: u64, postmaster: Option<i32>) 
 /// Moves the lines to `PATH.1`, and removes the oldest files that no longer fit. Of a flood, only the end is kept. The
 /// file is truncated even if the copy fails, as on a full disk.
 fn copy_and_truncate(file: &mut File, path: &Path, max_bytes: u64) -> io::Result<()> {
-    let (length, part) = (file.metadata()?.len(), max_bytes / PARTS);
+    let (length, part) = (file.metadata()?.len(), rotation_size(max_bytes));
     if length < part {
         return Ok(());
     }

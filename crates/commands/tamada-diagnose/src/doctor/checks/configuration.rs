@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use tamada_model::document::scalar_text;
-use tamada_model::{PgMajor, Unverified, shell_word};
+use tamada_model::{LOG_FILE_SETTING, PgMajor, Unverified, shell_word};
 use tamada_wire::diagnostics::{Trial, Verdict};
 
 use super::{Input, facts, host, restricted, trials};
@@ -164,7 +164,7 @@ pub fn settings(input: &Input<'_>, findings: &mut Findings) -> String {
         let hint = match item {
             None => input.why(names[0]),
             Some(Unverified::ITEM) => Unverified::HINT.to_owned(),
-            Some("postgresql.log_file") => {
+            Some(LOG_FILE_SETTING) => {
                 "let the agent's user write that path, or correct it in the member's configuration file and reload; \
                  then restart PostgreSQL if a restart is pending"
                     .to_owned()
