@@ -18,6 +18,8 @@ const REUSE: Duration = Duration::from_secs(15 * 60);
 /// For results of which one has failed or is unknown, so that the repair is soon noticed.
 const REUSE_FAILED: Duration = Duration::from_secs(2 * 60);
 
+const REPLICATION: &str = "replication";
+
 const INVALID_AUTHORIZATION: &str = "28000";
 const INSUFFICIENT_PRIVILEGE: &str = "42501";
 
@@ -27,6 +29,7 @@ struct Upstream {
     name: String,
     /// `None` unless PostgreSQL runs.
     address: Option<(String, u16)>,
+    is_stalled: bool,
 }
 
 #[derive(Clone)]
@@ -96,7 +99,11 @@ fn upstreams(report: &Report) -> Vec<Upstream> {
     let possible =
         cluster.members.iter().filter(|(name, key)| !key.tags.nofailover() || cluster.leader_name() == Some(*name));
     possible
-        .map(|(name, key)| Upstream { name: name.to_string(), address: key.address().filter(|_| key.is_running()) })
+        .map(|(name, key)| Upstream {
+            name: name.to_string(),
+            address: key.address().filter(|_| key.is_running()),
+            is_stalled: key.stalled.is_some(),
+        })
         .collect()
 }
 
@@ -133,6 +140,11 @@ async fn run(postgres: &Postgres, report: &Report, upstreams: &[Upstream], rewin
 }
 
 async fn log_in(postgres: &Postgres, upstream: &Upstream, rewinds: bool) -> Vec<Login> {
+    if upstream.is_stalled {
+        // A login would only add to its queue. Without an entry, the check would pass.
+        let trial = Trial::new(Verdict::Off, format!("{} is stalled", upstream.name));
+        return vec![Login { member: upstream.name.clone(), purpose: REPLICATION.to_owned(), trial, grant: None }];
+    }
     let Some((host, port)) = &upstream.address else { return Vec::new() };
     let rewind =
         async { if rewinds { Some(in_time(postgres.inspector().try_rewind_login(host, *port)).await) } else { None } };
@@ -143,7 +155,7 @@ async fn log_in(postgres: &Postgres, upstream: &Upstream, rewinds: bool) -> Vec<
             postgres.inspector().grant(purpose, &trial.detail).filter(|_| trial.verdict == Verdict::NotPrivileged);
         Login { member: upstream.name.clone(), purpose: purpose.to_owned(), trial, grant }
     };
-    let mut logins = vec![login("replication", replication)];
+    let mut logins = vec![login(REPLICATION, replication)];
     logins.extend(rewind.map(|result| login(postgres.inspector().rewind_purpose(), result)));
     logins
 }

@@ -182,9 +182,13 @@ fn what_hangs_costs_only_its_check_and_results_are_reused() {
 
     let frozen = cluster.postmaster((leader + 2) % 3).unwrap();
     signal(frozen, Signal::STOP);
-    let output = cluster.ctl(0, &DOCTOR).0;
+    // The member comes to count as stalled meanwhile, and the logins must be unknown before and after.
+    wait("doctor names the stall as the cause", || {
+        let output = cluster.ctl(0, &DOCTOR).0;
+        assert!(output.contains("unknown   logins: ") && output.contains("ok        disks"), "{output}");
+        output.contains("the replication login was not tried from").then_some(())
+    });
     signal(frozen, Signal::CONT);
-    assert!(output.contains("unknown   logins: ") && output.contains("ok        disks"), "{output}");
     fs::remove_file(&path).unwrap();
     fs::write(&path, good).unwrap();
 

@@ -31,20 +31,23 @@ pub fn logins(input: &Input<'_>, findings: &mut Findings) -> String {
         let purposes: BTreeSet<_> = logins.iter().map(|(_, login)| login.purpose.as_str()).collect();
         let mut names: Vec<_> = logins.iter().map(|(name, _)| *name).collect();
         names.dedup();
-        let described = describe(&logins, if verdict == Verdict::Unknown { "does not complete" } else { "fails" });
+        let described = |outcome| describe(&logins, outcome);
         match verdict {
             Verdict::Passed => {
                 let users = Vec::from_iter(purposes).join(" and ");
                 passed = format!("each member logs in to every running possible leader with the {users} credentials");
             }
-            Verdict::Unknown | Verdict::Off => findings.not_checked(&described),
-            Verdict::Unsupported => findings.cannot_be_checked(&format!("a promotion changes pg_hba; now {described}")),
+            Verdict::Unknown => findings.not_checked(&described("does not complete")),
+            Verdict::Off => findings.not_checked(&described("was not tried")),
+            Verdict::Unsupported => {
+                findings.cannot_be_checked(&format!("a promotion changes pg_hba; now {}", described("fails")))
+            }
             Verdict::WrongPassword
             | Verdict::NotAdmitted
             | Verdict::NotPrivileged
             | Verdict::ServerError
             | Verdict::Failed => {
-                let message = format!("{described}; a standby needs that to stream or to rejoin");
+                let message = format!("{}; a standby needs that to stream or to rejoin", described("fails"));
                 let grants = BTreeSet::from_iter(logins.iter().filter_map(|(_, login)| login.grant.as_deref()));
                 let hint = match grants.is_empty() {
                     true => cure(verdict, &purposes, input.ctl),
