@@ -21,7 +21,7 @@ use tamada_testing::{free_port, print_pressure_if_failing, wait_until};
 
 use crate::dcs::{DcsKind, TestDcs};
 pub use crate::processes::signal;
-use crate::processes::{children, is_gone, processes_in};
+use crate::processes::{children, has_name, is_gone, kill_with_children, processes_in};
 use crate::testbed::Testbed;
 use crate::testbed::machine::Machine;
 use crate::{shared, sql};
@@ -478,6 +478,8 @@ impl TestCluster {
         let agent = self.members[index].agent_pid();
         if let Some(agent) = agent {
             signal(agent, rustix::process::Signal::STOP);
+            // A postmaster that has just started has no pid file yet.
+            children(agent).into_iter().filter(|pid| has_name(*pid, "postgres")).for_each(kill_with_children);
         }
         self.kill_postgres(index);
         self.kill_agent(index);
@@ -515,11 +517,8 @@ impl TestCluster {
 
     /// Kills the postmaster and its children.
     pub fn kill_postgres(&self, index: usize) {
-        let Some(postmaster) = self.postmaster(index) else {
-            return;
-        };
-        for process in [vec![postmaster], children(postmaster)].concat() {
-            signal(process, rustix::process::Signal::KILL);
+        if let Some(postmaster) = self.postmaster(index) {
+            kill_with_children(postmaster);
         }
     }
 

@@ -161,7 +161,7 @@ fn check_each_source_of_configuration(cluster: &TestCluster, mut agent: Child) {
     let binary = cluster.base.join("tamada").canonicalize().unwrap();
     let is_patroni = |pid: &u32| {
         fs::read_link(format!("/proc/{pid}/exe")).is_ok_and(|exe| exe == binary)
-            && fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name == "patroni\n")
+            && crate::processes::has_name(*pid, "patroni")
     };
     for mut source in sources {
         // A child has the same name between fork and exec.

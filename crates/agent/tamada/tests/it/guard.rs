@@ -13,7 +13,7 @@ use rustix::process::Signal;
 
 use crate::cluster::{SHORT_TTL, TestCluster, Timing, poll_for, server_program, signal, wait};
 use crate::dcs::DcsKind;
-use crate::processes::{self, children, is_gone, processes_in};
+use crate::processes::{self, children, has_name, is_gone, processes_in};
 use crate::testbed::Testbed;
 use crate::testbed::namespaces::{Machines, with_machines_if_possible};
 
@@ -429,7 +429,7 @@ fn the_guard_works_in_a_container() {
     let container = cluster.members[0].agent_pid().expect("it runs");
     let first = children(container);
     let named = |name: &str| {
-        let is_so = |pid: &&u32| fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|comm| comm.trim() == name);
+        let is_so = |pid: &&u32| has_name(**pid, name);
         children(first[0]).iter().find(is_so).copied()
     };
     assert!(first.len() == 1 && named("tamada-guard").is_some(), "PID 1 has adopted the guard");

@@ -35,6 +35,16 @@ pub fn children(parent: u32) -> Vec<u32> {
     all().filter(|pid| stat(*pid).is_some_and(|stat| stat.split(' ').nth(1) == Some(&parent))).collect()
 }
 
+pub fn has_name(pid: u32, name: &str) -> bool {
+    fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|comm| comm.trim_end() == name)
+}
+
+pub fn kill_with_children(parent: u32) {
+    for process in [vec![parent], children(parent)].concat() {
+        signal(process, Signal::KILL);
+    }
+}
+
 /// The fields after the command name, which may contain any character.
 fn stat(pid: u32) -> Option<String> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::cluster::{SHORT_TTL, TestCluster, Timing, signal, wait};
 use crate::dcs::DcsKind;
-use crate::processes::children;
+use crate::processes::{children, has_name};
 use crate::testbed::namespaces::with_machines;
 use crate::testbed::pgbouncer::{Load, PgBouncer};
 
@@ -103,10 +103,7 @@ fn at_the_shortest_ttl_the_address_is_never_on_two_hosts() {
 
 /// PID 1, the agent and the postmaster of the first member, as this process numbers them.
 fn processes_in_container(cluster: &TestCluster) -> Option<[u32; 3]> {
-    let named = |parent: u32, name: &str| {
-        let has_name = |pid: &u32| fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|it| it.trim() == name);
-        children(parent).into_iter().find(has_name)
-    };
+    let named = |parent: u32, name: &str| children(parent).into_iter().find(|pid| has_name(*pid, name));
     let init = named(cluster.members[0].agent_pid()?, "tamada")?;
     let agent = named(init, "tamada")?;
     Some([init, agent, named(agent, "postgres").or_else(|| named(init, "postgres"))?])
