@@ -139,7 +139,7 @@ impl Stream {
     }
 }
 
-/// With [`Target::timeout`], only a host that is alive can keep the login waiting.
+/// Opens a TCP connection. With [`Target::timeout`], only a host that is alive can keep the login waiting.
 async fn open_tcp(target: &Target) -> Result<TcpStream, ClientError> {
     let (host, limit) = (target.host.to_string(), target.timeout.unwrap_or(Duration::MAX));
     let stream = tokio::time::timeout(limit, connect_tcp(&host, target.port)).await;

@@ -36,7 +36,7 @@ const FILE_MISSING: i32 = 55;
 /// Its exit code while a stop file exists.
 const STOPPED: i32 = 62;
 
-/// By host, port, and whether the login is for SQL.
+/// The lock that an open login holds, by host, port, and whether the login is for SQL.
 pub(super) type LoginTurns = BTreeMap<(String, u16, bool), Arc<Mutex<()>>>;
 
 /// What the running server would work with as the primary.
