@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tamada_config::Layers;
-use tamada_model::{LoginObstacle, Report};
+use tamada_model::{LoginObstacle, Report, STALLED_STATE};
 use tamada_postgres::{ArchiveTrial, PgError, Postgres};
 use tamada_wire::diagnostics::{Login, Trial, Trials, Verdict};
 
@@ -27,8 +27,9 @@ const INSUFFICIENT_PRIVILEGE: &str = "42501";
 #[derive(Clone, PartialEq)]
 struct Upstream {
     name: String,
-    /// `None` unless PostgreSQL runs.
+    /// `None` unless the member is `running`.
     address: Option<(String, u16)>,
+    /// PostgreSQL runs, and makes no progress.
     is_stalled: bool,
 }
 
@@ -102,7 +103,7 @@ fn upstreams(report: &Report) -> Vec<Upstream> {
         .map(|(name, key)| Upstream {
             name: name.to_string(),
             address: key.address().filter(|_| key.is_running()),
-            is_stalled: key.stalled.is_some(),
+            is_stalled: key.state.as_deref() == Some(STALLED_STATE),
         })
         .collect()
 }
@@ -141,7 +142,7 @@ async fn run(postgres: &Postgres, report: &Report, upstreams: &[Upstream], rewin
 
 async fn log_in(postgres: &Postgres, upstream: &Upstream, rewinds: bool) -> Vec<Login> {
     if upstream.is_stalled {
-        // A login would only add to its queue. Without an entry, the check would pass.
+        // A login would only add to the stalled server's queue. Without an entry, the check would pass.
         let trial = Trial::new(Verdict::Off, format!("{} is stalled", upstream.name));
         return vec![Login { member: upstream.name.clone(), purpose: REPLICATION.to_owned(), trial, grant: None }];
     }
