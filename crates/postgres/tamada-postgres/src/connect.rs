@@ -17,7 +17,7 @@ use crate::passwords::FormerLogins;
 use crate::process::pid_file;
 use crate::process::postmaster::Postmaster;
 use crate::roles::access::RestoredAccess;
-use crate::stall::Logins;
+use crate::stall::{Logins, login_waits_for_lock};
 use crate::state::{DataState, ServerState};
 use crate::supervisor::{SharedConfig, sockets};
 use crate::tools::Tools;
@@ -159,6 +159,9 @@ impl Connector {
             permit = turn.await.ok().and_then(Result::ok);
             if name != LOGIN_CHECK {
                 self.check_login_is_useful()?;
+                if permit.is_none() && self.would_wait_for_lock(&target).await {
+                    return Err(Logins::lock_error());
+                }
             }
         }
         let mut client = match log_in(target.clone()).await {
@@ -284,6 +287,14 @@ impl Connector {
     /// after the agent has given up.
     fn check_login_is_useful(&self) -> Result<(), PgError> {
         self.logins().with(|logins| logins.check_is_useful())
+    }
+
+    /// Whether such a login already waits for a lock, which the login check notices only seconds later.
+    async fn would_wait_for_lock(&self, target: &Target) -> bool {
+        let Some(postmaster) = self.postmaster() else { return false };
+        let (user, database) = (target.user.clone(), target.database.clone());
+        let read = move || login_waits_for_lock(postmaster.pid, &user, &database);
+        self.files.disk.samples.run(TURN_TIMEOUT, read).await.unwrap_or(false)
     }
 
     pub(crate) fn logins(&self) -> Guarded<Logins> {

@@ -14,6 +14,9 @@ const LATE: Duration = Duration::from_secs(3);
 /// waits in `poll` or `epoll` for a heavyweight lock, a client or an authentication service.
 const INTERNAL_WAITS: [&str; 4] = ["futex", "semtimedop", "wait_for_partner", "fifo_open"];
 
+/// The end of a title while the process waits for a heavyweight lock.
+const WAITS_FOR_LOCK: &str = " waiting";
+
 /// A process and its context switches. Two equal values show that it has not run in between.
 pub(super) type Sleeper = (i32, u64);
 
@@ -62,17 +65,15 @@ impl PendingLogins {
         let (mut found, children) = (Self::default(), table::children(postmaster));
         for pid in children.iter().copied().filter(|pid| !logged_in.contains(pid)) {
             let title = table::title(pid);
-            let Some(purpose) = table::process_type(&title).filter(|it| table::shows_address(it)) else { continue };
-            let phase = purpose.trim_end_matches(" waiting").rsplit(' ').next();
-            let is_login = matches!(phase, Some("initializing" | "authentication" | "startup"));
-            if !is_login || table::age(pid).is_none_or(|age| age < LATE) {
+            let Some((purpose, phase)) = login_in_progress(&title) else { continue };
+            if table::age(pid).is_none_or(|age| age < LATE) {
                 continue;
             }
-            if purpose.ends_with(" waiting") {
+            if purpose.ends_with(WAITS_FOR_LOCK) {
                 found.locked += 1;
             } else if waits_internally(pid) {
                 found.sleepers.extend(table::context_switches(pid).map(|switches| (pid, switches)));
-            } else if phase == Some("authentication") && table::stat(pid).is_some_and(|stat| stat.sleeps) {
+            } else if phase == "authentication" && table::stat(pid).is_some_and(|stat| stat.sleeps) {
                 found.authenticating += 1;
             }
         }
@@ -100,6 +101,20 @@ impl PendingLogins {
             (_, _) => Some((LoginObstacle::Lock, "logins wait for a lock on a catalog or a database".to_owned())),
         }
     }
+}
+
+/// Whether a login of this user to this database waits for a heavyweight lock. Can block while a disk hangs.
+pub(crate) fn login_waits_for_lock(postmaster: i32, user: &str, database: &str) -> bool {
+    let names = format!("{user} {database} ");
+    let waits = |(purpose, _): (&str, &str)| purpose.starts_with(&names) && purpose.ends_with(WAITS_FOR_LOCK);
+    table::children(postmaster).into_iter().any(|pid| login_in_progress(&table::title(pid)).is_some_and(waits))
+}
+
+/// The title from the user's name on, and the phase of the login. `None` for any other process.
+fn login_in_progress(title: &str) -> Option<(&str, &str)> {
+    let purpose = table::process_type(title).filter(|it| table::shows_address(it))?;
+    let phase = purpose.trim_end_matches(WAITS_FOR_LOCK).rsplit(' ').next()?;
+    matches!(phase, "initializing" | "authentication" | "startup").then_some((purpose, phase))
 }
 
 /// A PAM module with threads waits for them in a futex too.

@@ -135,9 +135,13 @@ impl Logins {
         match self.overdue() {
             Some(Overdue { awaited: Awaited::Login { preload: Some(_), .. }, .. }) => Ok(()),
             Some(check) => Err(PgError::Stalled(check.awaited.to_string())),
-            None if self.is_queued => Err(PgError::Stalled("logins wait for a lock".to_owned())),
+            None if self.is_queued => Err(Self::lock_error()),
             None => Ok(()),
         }
+    }
+
+    pub(crate) fn lock_error() -> PgError {
+        PgError::Stalled("logins wait for a lock".to_owned())
     }
 
     pub(super) fn passed_at(&self) -> Option<Mono> {

@@ -39,6 +39,7 @@ use crate::guarded::Guarded;
 use crate::lifecycle::Lifecycle;
 use crate::state::DataState;
 use crate::supervisor::{Common, SharedConfig};
+pub(crate) use backends::login_waits_for_lock;
 pub(crate) use crashes::Crashes;
 pub use databases::DatabaseDuty;
 pub(crate) use databases::databases_in_use;

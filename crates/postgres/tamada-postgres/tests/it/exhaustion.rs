@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
 use tamada_model::*;
 use tamada_postgres::{PgError, ProbeOptions};
@@ -228,6 +229,44 @@ async fn the_agents_checks_take_no_slots_while_logins_wait_for_a_lock() {
 
     let error = node.postgres.inspector().hba_rules().await.map(drop).unwrap_err();
     assert!(matches!(error, PgError::Stalled(_)), "{error}");
+}
+
+/// Starts ten checks at once, and counts those that get no session because of a lock.
+async fn refused_checks(node: &Node) -> usize {
+    let inspector = node.postgres.inspector();
+    let results = join_all((0..10).map(|_| inspector.hba_rules())).await;
+    results.iter().filter(|result| matches!(result, Err(PgError::Stalled(_)))).count()
+}
+
+#[tokio::test]
+async fn checks_at_once_leave_two_waiting_logins_before_the_lock_is_known() {
+    let node = Node::primary("a").await;
+    let (admin, inspector) = (node.connect().await, node.postgres.inspector());
+    for catalog in ["pg_database", "pg_authid", "pg_class"] {
+        admin.batch_execute(&format!("BEGIN; LOCK {catalog}")).await.unwrap();
+        let two_wait = "SELECT 1 FROM pg_locks WHERE NOT granted HAVING count(*) = 2";
+        let later = async {
+            until_row(&admin, two_wait).await;
+            refused_checks(&node).await
+        };
+        let (_, _, refused) = tokio::join!(inspector.hba_rules(), inspector.hba_rules(), later);
+        assert_eq!(refused, 10, "{catalog}");
+        admin.batch_execute("COMMIT").await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_login_that_waits_for_another_database_keeps_no_check_from_its_session() {
+    let node = Node::primary("a").await;
+    node.sql("CREATE DATABASE app").await;
+    let (admin, app) = (node.connect().await, node.connect_to("app").await);
+    app.batch_execute("BEGIN; LOCK pg_class").await.unwrap();
+    let waiting = login(&node, "postgres").dbname("app").clone();
+    tokio::spawn(async move { waiting.connect(NoTls).await.map(drop) });
+    until_row(&admin, "SELECT 1 FROM pg_locks WHERE NOT granted").await;
+    // The first two checks keep their turns until their statements time out.
+    admin.batch_execute("BEGIN; LOCK pg_hba_file_rules").await.unwrap();
+    assert_eq!(refused_checks(&node).await, 0);
 }
 
 /// The member that tries the logins cannot know of the lock, which need not have reached its own server.
