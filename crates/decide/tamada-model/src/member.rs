@@ -353,8 +353,10 @@ pub type PendingRestart = BTreeMap<String, ChangedValue>;
 /// Configuration that could not be applied, apart from pending restarts: parameter or file name → reason.
 pub type PendingConfiguration = BTreeMap<String, String>;
 
-/// The name under which both list a log file that the server does not write to.
+/// The name under which both list a log file that is not in use.
 pub const LOG_FILE_SETTING: &str = "postgresql.log_file";
+pub const LOG_FILE_HINT: &str = "let the agent's user write that path, or correct it in the member's configuration file \
+    and reload; then restart PostgreSQL if a restart is pending";
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ChangedValue {

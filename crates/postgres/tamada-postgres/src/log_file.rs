@@ -9,7 +9,7 @@ use std::os::unix::fs::{DirBuilderExt as _, FileTypeExt as _, MetadataExt as _, 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use rustix::fs::{FallocateFlags, fallocate};
+use rustix::fs::{Access, FallocateFlags, access, fallocate};
 use tamada_model::{ChangedValue, LOG_FILE_SETTING, PendingConfiguration, PendingRestart};
 use tamada_process::table;
 
@@ -20,7 +20,7 @@ const PARTS: u64 = 10;
 /// This much is allocated past the end of the file, so that the `PANIC` about a full disk can still be written.
 const RESERVE: u64 = 256 * 1024;
 
-/// Why the server does not write to the configured file.
+/// Why the configured file does not receive or keep the server's lines.
 #[derive(Clone)]
 pub(crate) enum Unused {
     UntilRestart(ChangedValue),
@@ -70,7 +70,7 @@ fn maintain(path: &Path, max_bytes: u64, postmaster: Option<i32>) -> (Option<Unu
     let (unused, rotated) = match open(path) {
         Ok(file) => {
             let change = postmaster.and_then(|pid| other_destination(pid, &file, path));
-            (change.map(Unused::UntilRestart), rotate(file, path, max_bytes, postmaster))
+            (unwritable_directory(path).or(change.map(Unused::UntilRestart)), rotate(file, path, max_bytes, postmaster))
         }
         Err(error) => {
             let why = format!("cannot open the log file {}: {error}", path.display());
@@ -82,6 +82,13 @@ fn maintain(path: &Path, max_bytes: u64, postmaster: Option<i32>) -> (Option<Unu
         }
     };
     (unused, rotated.map_err(PgError::file("rotating", path)))
+}
+
+/// Why no copy can be created, which is reported before a rotation needs one.
+fn unwritable_directory(path: &Path) -> Option<Unused> {
+    let directory = path.parent()?;
+    let error = access(directory, Access::WRITE_OK).err()?;
+    Some(Unused::Unwritable(format!("cannot create the log file's copies in {}: {error}", directory.display())))
 }
 
 fn rotation_size(max_bytes: u64) -> u64 {
@@ -143,8 +150,10 @@ fn rotate(mut file: File, path: &Path, max_bytes: u64, postmaster: Option<i32>) 
     rotated
 }
 
-/// Moves the lines to `PATH.1`, and removes the oldest files that no longer fit. Of a flood, only the end is kept. The
-/// file is truncated even if the copy fails, as on a full disk.
+/// Moves the lines to `PATH.1`, and removes the oldest files that no longer fit. Of a flood, only the end is kept.
+///
+/// If no copy can be created, the lines stay until the file alone has reached the limit. A copy that fails midway, as on
+/// a full disk, is not repeated, because it would take the space that PostgreSQL needs.
 fn copy_and_truncate(file: &mut File, path: &Path, max_bytes: u64) -> io::Result<()> {
     let (length, part) = (file.metadata()?.len(), rotation_size(max_bytes));
     if length < part {
@@ -153,6 +162,9 @@ fn copy_and_truncate(file: &mut File, path: &Path, max_bytes: u64) -> io::Result
     let numbered = |number: u64| path.with_added_extension(number.to_string());
     file.seek(io::SeekFrom::Start(length.saturating_sub(max_bytes / 2)))?;
     let copy = File::options().create(true).write(true).truncate(true).mode(0o600).open(numbered(0));
+    if copy.is_err() && length < max_bytes {
+        return copy.map(drop);
+    }
     // The copy includes what the server adds meanwhile, so that only the lines of an instant can be lost.
     let copied = copy.and_then(|mut copy| io::copy(&mut file.take(max_bytes / 2 + part), &mut copy));
     file.set_len(0)?;

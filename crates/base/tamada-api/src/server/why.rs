@@ -1,7 +1,9 @@
 //! `GET /tamada/why`: the diagnosis in the agent's last report.
 
 use hyper::StatusCode;
-use tamada_model::{Code, Diagnosis, Now, Progress, Report, Severity, Unverified, rough_duration};
+use tamada_model::{
+    Code, Diagnosis, LOG_FILE_HINT, LOG_FILE_SETTING, Now, Progress, Report, Severity, Unverified, rough_duration,
+};
 use tamada_wire::rest::{StatusView, WhyDocument};
 
 use super::agent_handle::VoterProblem;
@@ -36,6 +38,9 @@ fn with_unapplied_configuration(report: &Report) -> Diagnosis {
         diagnosis.hint.get_or_insert_with(|| {
             if items == [Unverified::ITEM] {
                 return Unverified::HINT.to_owned();
+            }
+            if items == [LOG_FILE_SETTING] {
+                return LOG_FILE_HINT.to_owned();
             }
             let [show, restart] = ["show-config", "restart"].map(|verb| report.ctl().command(verb));
             let correct = format!("correct the configuration: {show} --effective {}", report.name);

@@ -1,7 +1,7 @@
 //! With `postgresql.log_file`, the server writes to a file of a bounded size, in which the agent finds its errors.
 
 use std::fs;
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::PathBuf;
 
 use serde_json::json;
@@ -24,10 +24,15 @@ async fn primary() -> (Node, PathBuf) {
     (node, path)
 }
 
-/// Logs this many kilobytes and then `last`, and rotates the file.
-async fn log(node: &Node, kilobytes: u32, last: &str) {
+/// Logs this many kilobytes and then `last`.
+async fn write_lines(node: &Node, kilobytes: u32, last: &str) {
     let lines = format!("for n in 1..{kilobytes} loop raise log '%', repeat('x', 950); end loop");
     node.sql(&format!("set log_error_verbosity = terse; set log_min_error_statement = panic; do $$ begin {lines}; raise log '{last}'; end $$")).await;
+}
+
+/// The same, and rotates the file.
+async fn log(node: &Node, kilobytes: u32, last: &str) {
+    write_lines(node, kilobytes, last).await;
     node.postgres.rotate_log_file().await.unwrap();
 }
 
@@ -69,6 +74,26 @@ async fn the_files_stay_within_the_limit_and_keep_the_newest_lines() {
     fs::remove_file(path.parent().unwrap()).unwrap();
     log(&node, 1, "after the repair").await;
     assert!(fs::read_to_string(&path).unwrap().contains("before the repair"));
+}
+
+#[tokio::test]
+async fn a_directory_that_takes_no_copy_is_reported_and_the_lines_stay_while_they_fit() {
+    let (node, path) = primary().await;
+    let set_mode = |mode| fs::set_permissions(path.parent().unwrap(), fs::Permissions::from_mode(mode)).unwrap();
+    let reported = async || node.probe().await.pending_configuration.remove(SETTING);
+    set_mode(0o500);
+    log(&node, 1, "not due").await;
+    assert!(reported().await.unwrap().contains("Permission denied"));
+
+    write_lines(&node, 1200, "beyond the limit").await;
+    node.postgres.rotate_log_file().await.unwrap_err();
+    assert!(fs::metadata(&path).unwrap().len() < LIMIT / 10);
+    write_lines(&node, 120, "before the repair").await;
+    node.postgres.rotate_log_file().await.unwrap_err();
+    set_mode(0o700);
+    log(&node, 1, "after the repair").await;
+    assert!(fs::read_to_string(path.with_added_extension("1")).unwrap().contains("before the repair"));
+    assert_eq!(reported().await, None);
 }
 
 #[tokio::test]

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use tamada_model::document::scalar_text;
-use tamada_model::{LOG_FILE_SETTING, PgMajor, Unverified, shell_word};
+use tamada_model::{LOG_FILE_HINT, LOG_FILE_SETTING, PgMajor, Unverified, shell_word};
 use tamada_wire::diagnostics::{Trial, Verdict};
 
 use super::{Input, facts, host, restricted, trials};
@@ -164,11 +164,7 @@ pub fn settings(input: &Input<'_>, findings: &mut Findings) -> String {
         let hint = match item {
             None => input.why(names[0]),
             Some(Unverified::ITEM) => Unverified::HINT.to_owned(),
-            Some(LOG_FILE_SETTING) => {
-                "let the agent's user write that path, or correct it in the member's configuration file and reload; \
-                 then restart PostgreSQL if a restart is pending"
-                    .to_owned()
-            }
+            Some(LOG_FILE_SETTING) => LOG_FILE_HINT.to_owned(),
             Some(item) if item.starts_with("slots.") => {
                 format!("correct the cause, or remove the slot: {edit} -s {item}=")
             }
