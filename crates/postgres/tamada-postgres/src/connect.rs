@@ -294,7 +294,7 @@ impl Connector {
         let Some(postmaster) = self.postmaster() else { return false };
         let (user, database) = (target.user.clone(), target.database.clone());
         let read = move || login_waits_for_lock(postmaster.pid, &user, &database);
-        self.files.disk.samples.run(TURN_TIMEOUT, read).await.unwrap_or(false)
+        self.files.disk.samples.run(QUERY_TIMEOUT / 2, read).await.unwrap_or(false)
     }
 
     pub(crate) fn logins(&self) -> Guarded<Logins> {
