@@ -70,7 +70,8 @@ fn maintain(path: &Path, max_bytes: u64, postmaster: Option<i32>) -> (Option<Unu
     let (unused, rotated) = match open(path) {
         Ok(file) => {
             let change = postmaster.and_then(|pid| other_destination(pid, &file, path));
-            (unwritable_directory(path).or(change.map(Unused::UntilRestart)), rotate(file, path, max_bytes, postmaster))
+            let unused = change.map(Unused::UntilRestart).or_else(|| unwritable_directory(&file, path));
+            (unused, rotate(file, path, max_bytes, postmaster))
         }
         Err(error) => {
             let why = format!("cannot open the log file {}: {error}", path.display());
@@ -84,8 +85,11 @@ fn maintain(path: &Path, max_bytes: u64, postmaster: Option<i32>) -> (Option<Unu
     (unused, rotated.map_err(PgError::file("rotating", path)))
 }
 
-/// Why no copy can be created, which is reported before a rotation needs one.
-fn unwritable_directory(path: &Path) -> Option<Unused> {
+/// Why no copy can be created, which is reported before a rotation needs one. A device is never rotated.
+fn unwritable_directory(file: &File, path: &Path) -> Option<Unused> {
+    if !file.metadata().ok()?.is_file() {
+        return None;
+    }
     let directory = path.parent()?;
     let error = access(directory, Access::WRITE_OK).err()?;
     Some(Unused::Unwritable(format!("cannot create the log file's copies in {}: {error}", directory.display())))
@@ -152,8 +156,8 @@ fn rotate(mut file: File, path: &Path, max_bytes: u64, postmaster: Option<i32>) 
 
 /// Moves the lines to `PATH.1`, and removes the oldest files that no longer fit. Of a flood, only the end is kept.
 ///
-/// If no copy can be created, the lines stay until the file alone has reached the limit. A copy that fails midway, as on
-/// a full disk, is not repeated, because it would take the space that PostgreSQL needs.
+/// Without the permission to create a copy, the lines stay as long as a later copy could take them all. After any other
+/// failure the file is truncated, because PostgreSQL needs the space on a full disk.
 fn copy_and_truncate(file: &mut File, path: &Path, max_bytes: u64) -> io::Result<()> {
     let (length, part) = (file.metadata()?.len(), rotation_size(max_bytes));
     if length < part {
@@ -162,7 +166,7 @@ fn copy_and_truncate(file: &mut File, path: &Path, max_bytes: u64) -> io::Result
     let numbered = |number: u64| path.with_added_extension(number.to_string());
     file.seek(io::SeekFrom::Start(length.saturating_sub(max_bytes / 2)))?;
     let copy = File::options().create(true).write(true).truncate(true).mode(0o600).open(numbered(0));
-    if copy.is_err() && length < max_bytes {
+    if copy.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied) && length < max_bytes / 2 {
         return copy.map(drop);
     }
     // The copy includes what the server adds meanwhile, so that only the lines of an instant can be lost.
@@ -183,6 +187,13 @@ mod tests {
     use std::process::{Command, Stdio};
 
     use super::*;
+
+    #[test]
+    fn a_device_needs_no_writable_directory() {
+        let (path, program) = (Path::new("/nonexistent/postgresql.log"), std::env::current_exe().unwrap());
+        assert!(unwritable_directory(&File::open("/dev/null").unwrap(), path).is_none());
+        assert!(unwritable_directory(&File::open(program).unwrap(), path).is_some());
+    }
 
     #[test]
     fn a_pipe_is_no_other_destination_if_its_reader_writes_to_the_file() {

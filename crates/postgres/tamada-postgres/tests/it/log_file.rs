@@ -85,7 +85,7 @@ async fn a_directory_that_takes_no_copy_is_reported_and_the_lines_stay_while_the
     log(&node, 1, "not due").await;
     assert!(reported().await.unwrap().contains("Permission denied"));
 
-    write_lines(&node, 1200, "beyond the limit").await;
+    write_lines(&node, 600, "too much to keep").await;
     node.postgres.rotate_log_file().await.unwrap_err();
     assert!(fs::metadata(&path).unwrap().len() < LIMIT / 10);
     write_lines(&node, 120, "before the repair").await;
