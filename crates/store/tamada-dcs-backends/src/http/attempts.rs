@@ -21,7 +21,8 @@ pub struct Attempts {
     pause: Duration,
     next_round: Deadline,
     maybe_done: bool,
-    /// The most recent errors, at most as many as there are nodes.
+    /// The different errors of the last two rounds. The deadline may cut the last round short, and its timeouts must
+    /// not hide what the nodes answered before.
     errors: Vec<Detail>,
 }
 
@@ -51,10 +52,10 @@ impl Attempts {
     pub fn failed(&mut self, reason: Detail, maybe_done: bool) {
         self.done += 1;
         self.maybe_done |= maybe_done;
-        if self.errors.len() == self.nodes {
+        self.errors.retain(|other| *other != reason);
+        if self.errors.len() >= 2 * self.nodes {
             self.errors.remove(0);
         }
-        self.errors.retain(|other| *other != reason);
         self.errors.push(reason);
     }
 
@@ -106,5 +107,15 @@ mod tests {
         assert!(attempts.next(3).is_none());
         assert!(attempts.maybe_done());
         assert_eq!(attempts.reason("etcd").text, "a; b; c");
+    }
+
+    #[test]
+    fn a_round_that_the_deadline_cuts_short_hides_no_answer() {
+        let mut attempts = Attempts::new(Deadline::after(Duration::from_secs(8)));
+        attempts.next(2);
+        for reason in ["a: reset", "b: refused", "a: another cluster", "b: refused", "a: timed out", "b: timed out"] {
+            attempts.failed(reason.into(), false);
+        }
+        assert_eq!(attempts.reason("etcd").text, "a: another cluster; b: refused; a: timed out; b: timed out");
     }
 }

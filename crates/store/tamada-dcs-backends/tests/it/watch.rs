@@ -73,7 +73,7 @@ async fn another_cluster_is_accepted_only_after_a_ttl() {
 
     drop(known);
     proxy.set_target(other.spec.port);
-    // An error names only the last attempt on each node, and the deadline may cut that one short.
+    // On a busy machine, one second may not suffice for the node's answer.
     let mut reasons = String::new();
     for _ in 0..4 {
         match dcs.read(Duration::from_secs(1)).await {
