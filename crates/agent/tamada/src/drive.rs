@@ -12,7 +12,7 @@ use tamada_model::{Cluster, LogConfig, PostgresFacts, Request, RestApiConfig};
 use tamada_os::clock;
 use tamada_process::systemd;
 use tamada_services::backups::restore::Handover;
-use tamada_services::slots::before_stop;
+use tamada_services::slots::before_stop::{self, CopyWait};
 use tamada_services::{dcs_requests, operation_requests};
 use tokio::sync::{mpsc, watch};
 
@@ -102,14 +102,17 @@ impl Driver {
     /// A leader first lets the standbys copy its logical slots, unless the signal is repeated.
     fn stop(&mut self, is_repeated: bool) -> Option<Exit> {
         let Executor { client, reports, events, postgres, .. } = &self.executor;
-        if is_repeated || before_stop::cluster_with_slots(&reports.borrow()).is_none() {
+        if is_repeated || before_stop::cluster_to_hand_over(&reports.borrow()).is_none() {
             return self.event(Event::Shutdown);
         }
-        let (copied, events) = (before_stop::await_copies(client.clone(), reports.subscribe()), events.clone());
-        postgres.runner().spawn_per_use("slots-before-stop", async move {
-            copied.await;
-            drop(events.send(Event::Shutdown).await);
-        });
+        let wait = CopyWait {
+            postgres: postgres.clone(),
+            client: client.clone(),
+            reports: reports.clone(),
+            events: events.clone(),
+            retry_timeout: self.configuration.checked().settings.retry_timeout,
+        };
+        postgres.runner().spawn_per_use("slots-before-stop", wait.then_stop());
         None
     }
 

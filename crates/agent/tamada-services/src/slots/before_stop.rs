@@ -1,56 +1,102 @@
-//! Delays the stop of the leader's agent while a standby lacks the copy of a logical slot. That standby may be the next
-//! leader, and the slot's consumer would lose its unread changes.
+//! Delays the stop of the leader's agent until the standbys confirm their copies of its logical slots. A standby may be
+//! the next leader, and without a copy the slot's consumer would lose its unread changes.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_api::client::Client;
+use tamada_core::Event;
 use tamada_model::{Cluster, MissingSlots, Report};
-use tokio::sync::watch;
+use tamada_os::clock;
+use tamada_postgres::Postgres;
+use tokio::sync::{mpsc, watch};
+
+use crate::probe::probe_into_report;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The cluster, if a stop of this agent would hand it over with logical slots. In a pause, PostgreSQL keeps running.
-pub fn cluster_with_slots(report: &Report) -> Option<&Cluster> {
+/// The cluster, if a stop of this agent would hand its primary over. In a pause, PostgreSQL keeps running.
+pub fn cluster_to_hand_over(report: &Report) -> Option<&Cluster> {
     let cluster = report.cluster.as_deref()?;
     let leads = cluster.running_leader() == Some(&report.name) && report.lease_until.is_some();
-    (leads && !report.pause && !cluster.status.logical_slots.is_empty()).then_some(cluster)
+    (leads && !report.pause && !report.is_standby_cluster && cluster.members.len() > 1).then_some(cluster)
 }
 
-/// Returns when no standby is known to lack a copy, or after [`TIMEOUT`].
-pub async fn await_copies(client: Client, reports: watch::Receiver<Arc<Report>>) {
-    let all_copied = async {
+pub struct CopyWait {
+    pub postgres: Postgres,
+    pub client: Client,
+    pub reports: watch::Sender<Arc<Report>>,
+    pub events: mpsc::Sender<Event>,
+    pub retry_timeout: Duration,
+}
+
+impl CopyWait {
+    /// Waits for the copies, for up to [`TIMEOUT`], and then asks the core to shut down.
+    pub async fn then_stop(self) {
+        if !matches!(tokio::time::timeout(TIMEOUT, self.await_copies()).await, Ok(Some(()))) {
+            tracing::warn!("stopping although a standby may lack the copy of a logical slot");
+        }
+        drop(self.events.send(Event::Shutdown).await);
+    }
+
+    /// `None` if the DCS cannot be read. The standbys copy no slot then.
+    async fn await_copies(&self) -> Option<()> {
+        // A slot may be newer than the last HA cycle. One cycle then publishes it, and the next one reads it back.
+        probe_into_report(&self.postgres, &self.reports, None).await;
+        if has_unpublished_slot(&self.reports.borrow()) {
+            self.run_cycle().await?;
+            self.run_cycle().await?;
+        }
         let mut logged = None;
-        loop {
-            let report = reports.borrow().clone();
-            let Some(missing) = missing_copy(&client, &report).await else { return };
+        while let Some(missing) = self.missing_copy().await {
             if logged.as_ref() != Some(&missing) {
                 let seconds = TIMEOUT.as_secs();
                 tracing::warn!("the stop waits for up to {seconds} s, or for a second signal: {missing}");
             }
             logged = Some(missing);
             tokio::time::sleep(POLL_INTERVAL).await;
+            self.run_cycle().await?;
         }
-    };
-    if tokio::time::timeout(TIMEOUT, all_copied).await.is_err() {
-        tracing::warn!("stopping although a standby lacks the copy of a logical slot");
+        Some(())
+    }
+
+    /// Asks for an HA cycle, and waits until it has ended. `None` if none has read the DCS within `retry_timeout`.
+    async fn run_cycle(&self) -> Option<()> {
+        let (asked_at, mut reports) = (clock::now().mono, self.reports.subscribe());
+        self.events.send(Event::Wake).await.ok()?;
+        let has_read = reports.wait_for(|report| report.cluster_seen_at >= Some(asked_at));
+        tokio::time::timeout(self.retry_timeout, has_read).await.ok()?.ok().map(drop)
+    }
+
+    async fn missing_copy(&self) -> Option<String> {
+        let report = self.reports.borrow().clone();
+        let cluster = cluster_to_hand_over(&report)?;
+        let all = MissingSlots::among(&cluster.status.logical_slots, &[])?;
+        for (name, member) in &cluster.members {
+            if *name == report.name || member.tags.nofailover() {
+                continue;
+            }
+            match self.client.status_of(name, member, QUERY_TIMEOUT).await.and_then(|status| status.logical_slots) {
+                Some(usable) => {
+                    if let Some(slots) = MissingSlots::among(&cluster.status.logical_slots, &usable) {
+                        return Some(format!("{name} has no usable copy of {slots}"));
+                    }
+                }
+                // Patroni, whose key names no agent, never lists its copies.
+                None if member.copies_slots || member.is_running() && member.agent.is_some() => {
+                    return Some(format!("{name} has not confirmed its copy of {all}"));
+                }
+                None => {}
+            }
+        }
+        None
     }
 }
 
-async fn missing_copy(client: &Client, report: &Report) -> Option<String> {
-    let cluster = cluster_with_slots(report)?;
-    for (name, member) in &cluster.members {
-        if *name == report.name || member.tags.nofailover() {
-            continue;
-        }
-        let Some(status) = client.status_of(name, member, QUERY_TIMEOUT).await else { continue };
-        // A standby reports no slots while it restarts for their copies.
-        let usable = status.logical_slots.or(member.copies_slots.then(Vec::new));
-        if let Some(slots) = usable.and_then(|usable| MissingSlots::among(&cluster.status.logical_slots, &usable)) {
-            return Some(format!("{name} has no usable copy of {slots}"));
-        }
-    }
-    None
+fn has_unpublished_slot(report: &Report) -> bool {
+    let live = report.postgres.as_ref().and_then(|facts| facts.probe.live());
+    let published = report.cluster.as_ref().map_or(&[][..], |cluster| &cluster.status.logical_slots);
+    live.is_some_and(|live| live.logical_slots().any(|name| !published.contains(name)))
 }

@@ -1,9 +1,12 @@
 //! Slots that clients make, in a cluster that limits their WAL.
 
+use std::time::{Duration, Instant};
+
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::consume;
-use crate::cluster::{TestCluster, bin_of, pg_bin, wait};
+use crate::cluster::{TestCluster, bin_of, pg_bin, signal, wait};
 use crate::conditions::Conditions;
 use crate::dcs::DcsKind;
 
@@ -236,6 +239,55 @@ fn a_leader_that_is_stopped_waits_for_the_copy_of_a_new_slot() {
     assert_eq!(cluster.stop(0), Some(0));
     wait("the standby is promoted", || cluster.sql(1, "insert into t values (2)").ok());
     assert_eq!(consume(&cluster, 1), Ok(vec![1, 2]));
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn a_leader_that_is_stopped_at_once_waits_for_a_standby_that_does_not_answer() {
+    let Some(_) = tamada_testing::majors() else { return };
+    let mut cluster = start(Some(15), 2, &json!({"synchronous_mode": false, "ttl": 30, "retry_timeout": 10}));
+    cluster.freeze_agent(1);
+    // The leader learns of the slot and of the signal together.
+    cluster.freeze_agent(0);
+    sql(&cluster, 0, LOGICAL);
+    sql(&cluster, 0, "insert into t values (1)");
+    signal(cluster.members[0].agent_pid().expect("it runs"), Signal::TERM);
+    cluster.thaw_agent(0);
+    let waits = "b has not confirmed its copy of the logical slot cdc";
+    wait("the stop waits", || cluster.log(0).find(waits));
+    cluster.thaw_agent(1);
+    wait("the standby is promoted", || cluster.sql(1, "insert into t values (2)").ok());
+    assert_eq!(consume(&cluster, 1), Ok(vec![1, 2]));
+    assert_eq!(cluster.stop(0), Some(0));
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn a_stop_waits_neither_for_a_stopped_standby_nor_for_one_with_its_copy() {
+    let mut cluster = start(None, 3, &json!({"synchronous_mode": false}));
+    cluster.stop(2);
+    sql(&cluster, 0, LOGICAL);
+    await_copies(&cluster, 0, 1, 1);
+    wait("b streams again", || (cluster.status(1)?["replication_state"] == "streaming").then_some(()));
+    assert_eq!(cluster.stop(0), Some(0));
+    let log = cluster.log(0);
+    // On a busy machine, b may miss one request.
+    for text in ["signal: c ", "signal: b has no usable", "stopping although"] {
+        assert!(!log.contains(text), "{text}: {log}");
+    }
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn a_stop_waits_for_no_copy_without_the_dcs() {
+    let mut cluster = start(None, 2, &json!({"synchronous_mode": false, "failsafe_mode": true, "ttl": 30}));
+    wait("b is in the failsafe key", || cluster.etcdctl(&["get", "/service/test/failsafe"]).find("\"b\""));
+    cluster.dcs.kill();
+    sql(&cluster, 0, LOGICAL);
+    let began = Instant::now();
+    cluster.stop(0);
+    assert!(cluster.log(0).contains("stopping although"));
+    assert!(began.elapsed() < Duration::from_secs(30), "{:?}", began.elapsed());
 }
 
 #[test]
