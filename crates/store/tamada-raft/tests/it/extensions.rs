@@ -12,7 +12,7 @@ const LOCK: &str = "lock";
 /// Longer than any test takes.
 const LONG: Duration = Duration::from_secs(300);
 
-/// Three voters, and a lock under a lease.
+/// Three voters that have all applied a lock under a lease.
 async fn with_lock(ttl: Duration) -> Voters {
     let voters = Voters::new(3).await;
     for index in 0..3 {
@@ -20,6 +20,12 @@ async fn with_lock(ttl: Duration) -> Voters {
     }
     let then = vec![Op::Grant { id: LEASE, ttl }, Op::Put(simple(LOCK, "a", LEASE))];
     done(&voters.client(0), Txn { then, ..Txn::default() }).await;
+    let position = async |index| voters.client(index).status(TIMEOUT).await.ok().map(|it| (it.revision, it.applied));
+    let are_level = async || {
+        let first = position(0).await?;
+        (position(1).await? == first && position(2).await? == first).then_some(())
+    };
+    poll_for_async(TIMEOUT, are_level).await.expect("the voters apply the lock");
     voters
 }
 
@@ -27,7 +33,7 @@ async fn extends(client: &Client) -> bool {
     client.extend(LOCK.into(), LEASE, TIMEOUT).await.is_ok()
 }
 
-/// Returns when the successful request was sent. A voter confirms once it has applied the lock.
+/// Returns when the successful request was sent. The first ones may come before the voters' handshakes.
 async fn extend(client: &Client) -> Instant {
     let attempt = async || {
         let sent = Instant::now();
