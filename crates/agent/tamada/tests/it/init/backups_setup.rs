@@ -82,6 +82,8 @@ fn one_command_sets_up_backups_and_an_added_host_is_cloned_from_them() {
 /// The backup waits for its checkpoint, and starts its workers only once the configuration has the new repository.
 fn changes_the_repository_during_a_backup(hosts: &Hosts, primary: usize) {
     let next = directory(hosts, "next");
+    // The checkpointer stays stopped while three members try the repository, which can outlast a stalled leader's time.
+    hosts.succeeds(0, "tamadactl edit-config --force -s primary_stall_timeout=300");
     let checkpointer = hosts.sql(primary, "select pid from pg_stat_activity where backend_type = 'checkpointer'");
     hosts.succeeds(primary, &format!("kill -STOP {checkpointer}"));
     let _backup = hosts.spawn(primary, "exec tamadactl backup --type full", "backup");
