@@ -21,8 +21,8 @@ pub struct Attempts {
     pause: Duration,
     next_round: Deadline,
     maybe_done: bool,
-    /// The different errors of the last two rounds. The deadline may cut the last round short, and its timeouts must
-    /// not hide what the nodes answered before.
+    /// The latest different errors, up to two for each node. The deadline may cut the last round short, and its
+    /// timeouts must not hide what the nodes answered before.
     errors: Vec<Detail>,
 }
 
