@@ -283,12 +283,17 @@ impl Life {
         self.until("doctor agrees", || self.compare_with_doctor());
     }
 
-    /// Every voter of the cluster has the same keys, values and revisions in its own copy of the store.
+    /// Every voter of the cluster has the same keys, values and revisions in its own copy of the store. The agents
+    /// keep writing, so all copies are read as of the newest revision that any voter has.
     pub fn compare_voters(&self) {
         let voters = self.layout.voters().map(|host| self.databases.start + host);
         let voters = Vec::from_iter(voters.filter(|host| !self.off.contains(host)));
         self.until("the voters have the same keys", || {
-            let copies = voters.iter().map(|host| self.keys_on(*host)).collect::<Result<Vec<_>, _>>()?;
+            let read_all = |at| voters.iter().map(|host| self.read_store(*host, at)).collect::<Result<Vec<_>, _>>();
+            let newest = read_all(0)?.iter().filter_map(|reply| reply["header"]["revision"].as_u64()).max();
+            let keys = |reply: &Value| Some(BTreeSet::from_iter(reply["kvs"].as_array()?.iter().map(Value::to_string)));
+            let copies: Option<Vec<_>> = read_all(newest.ok_or("no voter has a revision")?)?.iter().map(keys).collect();
+            let copies = copies.ok_or("a voter has no keys")?;
             voters.iter().zip(&copies).try_for_each(|(host, copy)| {
                 let differing = Vec::from_iter(copy.symmetric_difference(&copies[0]));
                 require(differing.is_empty(), || {
@@ -298,16 +303,17 @@ impl Life {
         });
     }
 
-    fn keys_on(&self, host: usize) -> Result<BTreeSet<String>, String> {
+    /// The reply of one voter for all its keys. Revision 0 is the present.
+    fn read_store(&self, host: usize, revision: u64) -> Result<Value, String> {
         let address = self.hosts.cluster.testbed.address(host);
         let get = format!(
             "password=$(sed -n \"/^raft:/,/^$/s/^  password: '\\(.*\\)'/\\1/p\" $PATRONICTL_CONFIG_FILE)\n\
              NO_PROXY='*' ETCDCTL_API=3 etcdctl --endpoints https://{address}:2379 --user \"any:$password\" \
-             --cacert etc/ca.crt --cert etc/host.crt --key etc/host.key get --consistency s --prefix / -w json"
+             --cacert etc/ca.crt --cert etc/host.crt --key etc/host.key \
+             get --consistency s --rev {revision} --prefix / -w json"
         );
         let output = self.hosts.run(host, &get)?;
-        let reply: Value = serde_json::from_str(&output).map_err(|_| output.clone())?;
-        Ok(reply["kvs"].as_array().ok_or(output)?.iter().map(Value::to_string).collect())
+        serde_json::from_str(&output).map_err(|_| output)
     }
 
     /// After the slot was created again, the consumer only has to go on.
