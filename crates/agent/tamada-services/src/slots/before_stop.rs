@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tamada_api::client::Client;
 use tamada_core::Event;
-use tamada_model::{Cluster, MissingSlots, Report};
+use tamada_model::{Cluster, Member, MissingSlots, Report, State};
 use tamada_os::clock;
 use tamada_postgres::Postgres;
 use tokio::sync::{mpsc, watch};
@@ -84,10 +84,7 @@ impl CopyWait {
                         return Some(format!("{name} has no usable copy of {slots}"));
                     }
                 }
-                // Patroni, whose key names no agent, never lists its copies.
-                None if member.copies_slots || member.is_running() && member.agent.is_some() => {
-                    return Some(format!("{name} has not confirmed its copy of {all}"));
-                }
+                None if must_confirm(member) => return Some(format!("{name} has not confirmed its copy of {all}")),
                 None => {}
             }
         }
@@ -95,8 +92,37 @@ impl CopyWait {
     }
 }
 
+/// Whether to wait for a member that lists no copies. One that is starting may be the next leader too. Patroni, whose
+/// key names no agent, never lists any.
+fn must_confirm(member: &Member) -> bool {
+    let is_in = |state: State| member.state.as_deref() == Some(state.text());
+    let runs_soon = member.copies_slots || [State::Running, State::Starting, State::Restarting].into_iter().any(is_in);
+    member.agent.is_some() && runs_soon
+}
+
 fn has_unpublished_slot(report: &Report) -> bool {
     let live = report.postgres.as_ref().and_then(|facts| facts.probe.live());
     let published = report.cluster.as_ref().map_or(&[][..], |cluster| &cluster.status.logical_slots);
     live.is_some_and(|live| live.logical_slots().any(|name| !published.contains(name)))
+}
+
+#[cfg(test)]
+mod tests {
+    use tamada_model::AgentId;
+
+    use super::*;
+
+    #[test]
+    fn a_silent_standby_is_awaited_if_it_runs_or_is_about_to() {
+        let agent = AgentId::parse("1682e57c70d6552d-3476741478c8e684");
+        let key = |state: &str| Member { state: Some(state.to_owned()), agent, ..Member::default() };
+        for state in ["running", "starting", "restarting"] {
+            assert!(must_confirm(&key(state)), "{state}");
+            assert!(!must_confirm(&Member { agent: None, ..key(state) }), "Patroni, {state}");
+        }
+        for state in ["stopped", "stopping", "start failed", "creating replica"] {
+            assert!(!must_confirm(&key(state)), "{state}");
+        }
+        assert!(must_confirm(&Member { copies_slots: true, ..key("stopping") }));
+    }
 }

@@ -246,6 +246,7 @@ fn a_leader_that_is_stopped_waits_for_the_copy_of_a_new_slot() {
 fn a_leader_that_is_stopped_at_once_waits_for_a_standby_that_does_not_answer() {
     let Some(_) = tamada_testing::majors() else { return };
     let mut cluster = start(Some(15), 2, &json!({"synchronous_mode": false, "ttl": 30, "retry_timeout": 10}));
+    wait("b has published its start", || cluster.etcdctl(&["get", "/service/test/members/b"]).find("\"running\""));
     cluster.freeze_agent(1);
     // The leader learns of the slot and of the signal together.
     cluster.freeze_agent(0);
