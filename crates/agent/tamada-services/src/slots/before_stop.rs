@@ -43,9 +43,11 @@ impl CopyWait {
 
     /// `None` if the DCS cannot be read. The standbys copy no slot then.
     async fn await_copies(&self) -> Option<()> {
-        // A slot may be newer than the last HA cycle. One cycle then publishes it, and the next one reads it back.
+        // A slot may be newer than the last HA cycle, and a busy server may miss the probe, so both count.
+        let earlier = self.reports.borrow().clone();
         probe_into_report(&self.postgres, &self.reports, None).await;
-        if has_unpublished_slot(&self.reports.borrow()) {
+        if has_unpublished_slot(&earlier) || has_unpublished_slot(&self.reports.borrow()) {
+            // One cycle publishes the slot, and the next one reads it back.
             self.run_cycle().await?;
             self.run_cycle().await?;
         }
@@ -62,7 +64,7 @@ impl CopyWait {
         Some(())
     }
 
-    /// Asks for an HA cycle, and waits until it has ended. `None` if none has read the DCS within `retry_timeout`.
+    /// Asks for an HA cycle, and waits until it has read the DCS. `None` if that takes longer than `retry_timeout`.
     async fn run_cycle(&self) -> Option<()> {
         let (asked_at, mut reports) = (clock::now().mono, self.reports.subscribe());
         self.events.send(Event::Wake).await.ok()?;
