@@ -99,7 +99,11 @@ impl Member {
     }
 
     pub fn is_running(&self) -> bool {
-        self.state.as_deref() == Some(State::Running.text())
+        self.is_in(State::Running)
+    }
+
+    pub fn is_in(&self, state: State) -> bool {
+        self.state.as_deref() == Some(state.text())
     }
 
     /// Host and port of `conn_url`.

@@ -624,7 +624,7 @@ pub fn peer(name: &MemberName, tokens: &mut Tokens<'_>) -> Peer {
     let answer = match (unreachable, starting) {
         (true, _) => PeerResponse::Unreachable { error: "connection refused".into() },
         (false, true) => PeerResponse::Starting,
-        (false, false) if record.state.as_deref() == Some(State::Stopped.text()) => {
+        (false, false) if record.is_in(State::Stopped) => {
             PeerResponse::WithoutWal { error: "PostgreSQL is stopped".into(), role: record.role }
         }
         (false, false) => PeerResponse::Answered(Box::new(status)),

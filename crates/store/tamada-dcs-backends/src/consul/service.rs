@@ -88,7 +88,7 @@ impl Service {
             Some(settings) if record.is_running() => {
                 self.definition(settings, record, ttl).map_or(before, Wanted::Registered)
             }
-            Some(_) if record.state.as_deref() != Some(State::Stopped.text()) => before,
+            Some(_) if !record.is_in(State::Stopped) => before,
             Some(_) | None => Wanted::Absent,
         }
     }

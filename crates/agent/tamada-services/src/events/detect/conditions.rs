@@ -233,7 +233,7 @@ pub(super) fn planned_stop(before: Option<Mono>, cluster: &Cluster, now: Mono) -
     let stops = |key: &Member| {
         let has_failed =
             key.stalled.is_some() || key.agent_stop.as_ref().is_some_and(|it| it.kind == StopKind::LockLost);
-        !has_failed && states.iter().any(|state| key.state.as_deref() == Some(state.text()))
+        !has_failed && states.iter().any(|state| key.is_in(*state))
     };
     if replicas().any(|(_, key)| stops(key)) {
         return Some(now);
@@ -275,7 +275,7 @@ fn commits(found: &mut Findings<'_>, cluster: &Cluster, is_built: bool, is_plann
 
 pub(super) fn is_busy(member: &Member) -> bool {
     let states = [State::CreatingReplica, State::Starting, State::Restarting, State::Stopping];
-    states.iter().any(|state| member.state.as_deref() == Some(state.text()))
+    states.iter().any(|state| member.is_in(*state))
 }
 
 fn failover(found: &mut Findings<'_>, cluster: &Cluster, redundancy: &Redundancy) {

@@ -158,7 +158,7 @@ fn is_part_of_an_operation(keys: &Cluster, condition: &Condition) -> bool {
         let tasks = BackupTasks::of(keys);
         Task::ALL.into_iter().any(|task| task.is_backup() && tasks[task].running.is_some())
     };
-    let is_cloned = condition.key(keys).is_some_and(|key| key.state.as_deref() == Some(State::CreatingReplica.text()));
+    let is_cloned = condition.key(keys).is_some_and(|key| key.is_in(State::CreatingReplica));
     keys.active_pitr().is_some()
         || interrupting(keys).is_some()
         || is_cloned && keys.running_leader().is_some()

@@ -72,7 +72,7 @@ impl Tracker {
             self.leader = None;
             return;
         }
-        let is_restart = cluster.leader_member().and_then(|key| key.state.as_deref()) == Some(State::Restarting.text());
+        let is_restart = cluster.leader_member().is_some_and(|key| key.is_in(State::Restarting));
         self.leader.take_if(|leader| is_restart || cluster.leader_name().is_some_and(|holder| holder != leader));
         let Some(running) = cluster.running_leader() else {
             let key = self.leader.as_ref().and_then(|leader| cluster.member(leader));

@@ -147,8 +147,7 @@ pub(super) fn bootstrap_is_stale(view: &View<'_>) -> bool {
 
 fn bootstrapping_member(view: &View<'_>) -> Option<String> {
     let busy = view.cluster()?.members.iter().filter(|(name, member)| {
-        let is_idle =
-            member.role == Some(Role::Uninitialized) && member.state.as_deref() == Some(State::Stopped.text());
+        let is_idle = member.role == Some(Role::Uninitialized) && member.is_in(State::Stopped);
         **name != view.me.name && !is_idle
     });
     Some(list(busy.map(|(name, _)| name))).filter(|names| !names.is_empty())

@@ -89,9 +89,7 @@ fn clones_last(view: &View<'_>, cluster: &Cluster, upgrade: &Upgrade) -> bool {
     let me = &view.me.name;
     let others = cluster.members.iter().filter(|(name, _)| *name != me && cluster.leader_name() != Some(*name));
     let others: Vec<&Member> = others.map(|(_, member)| member.as_ref()).collect();
-    let clones = |member: &&Member| {
-        member.state.as_deref() == Some(State::CreatingReplica.text()) || !has_lasted(view, CLONE_BEGIN_TIMEOUT)
-    };
+    let clones = |member: &&Member| member.is_in(State::CreatingReplica) || !has_lasted(view, CLONE_BEGIN_TIMEOUT);
     let is_last_primary = upgrade.phase == UpgradePhase::RolledBack && upgrade.leader == *me;
     is_last_primary && others.iter().any(clones) && !others.iter().any(|member| member.is_running())
 }
