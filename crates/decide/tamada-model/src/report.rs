@@ -52,6 +52,9 @@ pub struct Report {
     pub detached_at: Option<crate::KeyVersion>,
     /// The data has diverged, or its next WAL is gone, so it only gets older until it is repaired.
     pub cannot_catch_up: bool,
+    /// The logical slots that must outlive this primary, whether or not `/status` lists them yet. `None` unless the
+    /// last HA cycle reached a primary.
+    pub slots_to_survive: Option<Vec<String>>,
     pub maximum_lag_on_failover: u64,
     /// Effective tags: configured ones after filtering.
     pub tags: Tags,

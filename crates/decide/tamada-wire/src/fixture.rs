@@ -129,6 +129,7 @@ fn report(name: &str, role: Role, facts: PostgresFacts) -> Report {
         failsafe_unknown_until: None,
         restored: false,
         cannot_catch_up: false,
+        slots_to_survive: None,
         detached_at: None,
         maximum_lag_on_failover: 1_048_576,
         tags: Tags::default(),

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tamada_api::client::Client;
 use tamada_core::Event;
-use tamada_model::{Cluster, Member, MissingSlots, Report, State};
+use tamada_model::{Cluster, Live, Member, MissingSlots, Report, State};
 use tamada_os::clock;
 use tamada_postgres::Postgres;
 use tokio::sync::{mpsc, watch};
@@ -43,16 +43,19 @@ impl CopyWait {
 
     /// `None` if the DCS cannot be read. The standbys copy no slot then.
     async fn await_copies(&self) -> Option<()> {
-        // A slot may be newer than the last HA cycle, and a busy server may miss the probe, so both count.
-        let earlier = self.reports.borrow().clone();
+        // A cycle whose probe fails has no list. The last known one counts then, and `/status` if there is none.
+        let mut slots = self.slots_to_survive();
         probe_into_report(&self.postgres, &self.reports, None).await;
-        if has_unpublished_slot(&earlier) || has_unpublished_slot(&self.reports.borrow()) {
-            // One cycle publishes the slot, and the next one reads it back.
-            self.run_cycle().await?;
+        let present = logical_slots(&self.reports.borrow());
+        // A slot may be newer than the last cycle. It counts until a cycle finds that it need not survive.
+        if MissingSlots::among(&present, slots.as_deref().unwrap_or_default()).is_some() {
+            slots = Some(present);
             self.run_cycle().await?;
         }
         let mut logged = None;
-        while let Some(missing) = self.missing_copy().await {
+        loop {
+            slots = self.slots_to_survive().or(slots);
+            let Some(missing) = self.missing_copy(slots.as_deref()).await else { return Some(()) };
             if logged.as_ref() != Some(&missing) {
                 let seconds = TIMEOUT.as_secs();
                 tracing::warn!("the stop waits for up to {seconds} s, or for a second signal: {missing}");
@@ -61,7 +64,10 @@ impl CopyWait {
             tokio::time::sleep(POLL_INTERVAL).await;
             self.run_cycle().await?;
         }
-        Some(())
+    }
+
+    fn slots_to_survive(&self) -> Option<Vec<String>> {
+        self.reports.borrow().slots_to_survive.clone()
     }
 
     /// Asks for an HA cycle, and waits until it has read the DCS. `None` if that takes longer than `retry_timeout`.
@@ -72,18 +78,19 @@ impl CopyWait {
         tokio::time::timeout(self.retry_timeout, has_read).await.ok()?.ok().map(drop)
     }
 
-    async fn missing_copy(&self) -> Option<String> {
+    async fn missing_copy(&self, slots: Option<&[String]>) -> Option<String> {
         let report = self.reports.borrow().clone();
         let cluster = cluster_to_hand_over(&report)?;
-        let all = MissingSlots::among(&cluster.status.logical_slots, &[])?;
+        let slots = slots.unwrap_or(&cluster.status.logical_slots);
+        let all = MissingSlots::among(slots, &[])?;
         for (name, member) in &cluster.members {
             if *name == report.name || member.tags.nofailover() {
                 continue;
             }
             match self.client.status_of(name, member, QUERY_TIMEOUT).await.and_then(|status| status.logical_slots) {
                 Some(usable) => {
-                    if let Some(slots) = MissingSlots::among(&cluster.status.logical_slots, &usable) {
-                        return Some(format!("{name} has no usable copy of {slots}"));
+                    if let Some(missing) = MissingSlots::among(slots, &usable) {
+                        return Some(format!("{name} has no usable copy of {missing}"));
                     }
                 }
                 None if must_confirm(member) => return Some(format!("{name} has not confirmed its copy of {all}")),
@@ -97,15 +104,14 @@ impl CopyWait {
 /// Whether to wait for a member that lists no copies. One that is starting may be the next leader too. Patroni, whose
 /// key names no agent, never lists any.
 fn must_confirm(member: &Member) -> bool {
-    let is_in = |state: State| member.state.as_deref() == Some(state.text());
+    let is_in = |state| member.is_in(state);
     let runs_soon = member.copies_slots || [State::Running, State::Starting, State::Restarting].into_iter().any(is_in);
     member.agent.is_some() && runs_soon
 }
 
-fn has_unpublished_slot(report: &Report) -> bool {
+fn logical_slots(report: &Report) -> Vec<String> {
     let live = report.postgres.as_ref().and_then(|facts| facts.probe.live());
-    let published = report.cluster.as_ref().map_or(&[][..], |cluster| &cluster.status.logical_slots);
-    live.is_some_and(|live| live.logical_slots().any(|name| !published.contains(name)))
+    live.into_iter().flat_map(Live::logical_slots).cloned().collect()
 }
 
 #[cfg(test)]

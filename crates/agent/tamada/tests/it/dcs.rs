@@ -200,6 +200,17 @@ impl TestCluster {
         String::from_utf8_lossy(&output.stdout).trim().to_owned()
     }
 
+    /// Raises etcd's alarm of a full disk: reads and leases go on, and writes fail.
+    pub fn refuse_dcs_writes(&self) {
+        let TestDcs::Etcd(etcd) = &self.dcs else { panic!("this cluster has no etcd") };
+        let url = format!("{}/v3/maintenance/alarm", etcd.endpoints().split(',').next().expect("it has a node"));
+        let alarm = r#"{"action": "ACTIVATE", "memberID": "1", "alarm": "NOSPACE"}"#;
+        let mut command = self.command(Path::new("curl"));
+        command.args(["--silent", "--show-error", "--fail", "--noproxy", "*", "--data", alarm, &url]);
+        let output = self.client_machine().run_blocking(move || command.output()).expect("curl is installed");
+        assert!(output.status.success(), "{output:?}");
+    }
+
     pub fn dcs_is_down(&self) -> bool {
         match &self.dcs {
             TestDcs::Etcd(etcd) => etcd.0.iter().any(|node| node.process.is_none()),

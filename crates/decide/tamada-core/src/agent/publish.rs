@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tamada_model::{Code, Diagnosis, DroppedRequest, Member, Now, Report, Severity, rough_duration};
 
 use crate::rules::explain::diagnose;
-use crate::rules::{catch_up, data};
+use crate::rules::{catch_up, data, slots};
 use crate::types::decision::{Decision, Housekeeping, Note, NoteLevel, Reason};
 
 use super::{Agent, Effect, report};
@@ -93,11 +93,13 @@ impl Agent {
 
     /// The current report for the REST API and the metrics.
     pub fn report(&self, now: Now) -> Report {
+        let known = self.observed.as_deref().zip(self.dcs.last_read.as_ref());
         report::report(&report::ReportInputs {
             setup: &self.setup,
             state: &self.state,
             seen: self.observed.as_deref(),
             last_read: self.dcs.last_read.as_ref(),
+            slots_to_survive: known.and_then(|(seen, read)| slots::must_survive(&self.view(seen, now), &read.cluster)),
             job: self.job_view(),
             armed: self.fencing.armed,
             diagnosis: self.status.diagnosis.clone().unwrap_or_else(|| Diagnosis::new(Code::AgentStarting, now)),

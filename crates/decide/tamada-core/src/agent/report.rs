@@ -30,6 +30,7 @@ pub struct ReportInputs<'a> {
     pub state: &'a AgentState,
     pub seen: Option<&'a Observation>,
     pub last_read: Option<&'a LastRead>,
+    pub slots_to_survive: Option<Vec<String>>,
     pub job: JobView,
     pub armed: Option<Arm>,
     pub diagnosis: Diagnosis,
@@ -72,6 +73,7 @@ pub fn report(inputs: &ReportInputs<'_>) -> Report {
         cannot_catch_up: inputs
             .seen
             .is_some_and(|seen| catch_up::needs_repair(&seen.postgres, inputs.state, inputs.diagnosis.code)),
+        slots_to_survive: inputs.slots_to_survive.clone(),
         maximum_lag_on_failover: settings.maximum_lag_on_failover.bytes(),
         tags: effective_tags(inputs.setup, inputs.state, inputs.seen),
         system_id: inputs.seen.and_then(system_id),

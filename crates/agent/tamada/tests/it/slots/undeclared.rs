@@ -263,6 +263,21 @@ fn a_leader_that_is_stopped_at_once_waits_for_a_standby_that_does_not_answer() {
 }
 
 #[test]
+fn a_leader_that_is_stopped_waits_for_a_slot_that_it_cannot_publish_yet() {
+    let mut cluster = start(None, 2, &json!({"synchronous_mode": false, "ttl": 30, "retry_timeout": 10}));
+    wait("b has published its start", || cluster.etcdctl(&["get", "/service/test/members/b"]).find("\"running\""));
+    wait("a has published its position", || cluster.etcdctl(&["get", "/service/test/status"]).find("optime"));
+    cluster.refuse_dcs_writes();
+    sql(&cluster, 0, LOGICAL);
+    signal(cluster.members[0].agent_pid().expect("it runs"), Signal::TERM);
+    wait("the stop waits", || cluster.log(0).find("copy of the logical slot cdc"));
+    let status = cluster.etcdctl(&["get", "/service/test/status"]);
+    assert!(status.contains("optime") && !status.contains("cdc"), "{status}");
+    cluster.etcdctl(&["alarm", "disarm"]);
+    assert_eq!(cluster.stop(0), Some(0));
+}
+
+#[test]
 #[ignore = "make test-all"]
 fn a_stop_waits_neither_for_a_stopped_standby_nor_for_one_with_its_copy() {
     let mut cluster = start(None, 3, &json!({"synchronous_mode": false}));
