@@ -43,6 +43,7 @@ impl CopyWait {
 
     /// `None` if the DCS cannot be read. The standbys copy no slot then.
     async fn await_copies(&self) -> Option<()> {
+        let had_synchronous_standby = self.has_synchronous_standby();
         // A cycle whose probe fails has no list. The last known one counts then, and `/status` if there is none.
         let mut slots = self.slots_to_survive();
         probe_into_report(&self.postgres, &self.reports, None).await;
@@ -52,18 +53,32 @@ impl CopyWait {
             slots = Some(present);
             self.run_cycle().await?;
         }
-        let mut logged = None;
+        let (mut logged, mut was_waiting) = (None, false);
         loop {
             slots = self.slots_to_survive().or(slots);
-            let Some(missing) = self.missing_copy(slots.as_deref()).await else { return Some(()) };
-            if logged.as_ref() != Some(&missing) {
+            let mut missing = self.missing_copy(slots.as_deref()).await;
+            // A standby that restarts for its copy leaves `/sync`, and cannot be promoted until it is listed again.
+            if logged.is_some() && had_synchronous_standby && !self.has_synchronous_standby() {
+                missing.get_or_insert_with(|| "no standby is synchronous again yet".to_owned());
+            }
+            // A cycle's own write of `/sync` shows only in the next one, so a wait ends after two good cycles.
+            if !std::mem::replace(&mut was_waiting, missing.is_some()) && missing.is_none() {
+                return Some(());
+            }
+            if let Some(missing) = missing.filter(|missing| logged.as_ref() != Some(missing)) {
                 let seconds = TIMEOUT.as_secs();
                 tracing::warn!("the stop waits for up to {seconds} s, or for a second signal: {missing}");
+                logged = Some(missing);
             }
-            logged = Some(missing);
             tokio::time::sleep(POLL_INTERVAL).await;
             self.run_cycle().await?;
         }
+    }
+
+    fn has_synchronous_standby(&self) -> bool {
+        let report = self.reports.borrow();
+        let sync = report.cluster.as_deref().and_then(|cluster| cluster.trusted_sync().ok());
+        report.is_synchronous_mode && sync.is_some_and(|sync| !sync.standbys.is_empty())
     }
 
     fn slots_to_survive(&self) -> Option<Vec<String>> {

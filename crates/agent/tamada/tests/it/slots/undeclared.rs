@@ -230,8 +230,27 @@ fn the_standbys_restart_one_at_a_time_and_the_slot_survives_a_crash_and_a_switch
 #[test]
 #[ignore = "make test-all"]
 fn a_leader_that_is_stopped_waits_for_the_copy_of_a_new_slot() {
+    stop_after_a_new_slot(&json!(false));
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn a_leader_that_is_stopped_waits_until_its_standby_is_synchronous_again() {
+    stop_after_a_new_slot(&json!(true));
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn a_leader_that_is_stopped_waits_until_its_standby_is_in_the_quorum_again() {
+    stop_after_a_new_slot(&json!("quorum"));
+}
+
+fn stop_after_a_new_slot(synchronous_mode: &Value) {
     let Some(_) = tamada_testing::majors() else { return };
-    let mut cluster = start(Some(15), 2, &json!({"synchronous_mode": false}));
+    let mut cluster = start(Some(15), 2, &json!({"synchronous_mode": synchronous_mode}));
+    if *synchronous_mode != json!(false) {
+        wait("b is synchronous", || cluster.etcdctl(&["get", "/service/test/sync"]).find("\"b\""));
+    }
     sql(&cluster, 0, LOGICAL);
     sql(&cluster, 0, "insert into t values (1)");
     await_published(&cluster, 0, "cdc", true);
