@@ -1,5 +1,6 @@
 //! Delays the stop of the leader's agent until the standbys confirm their copies of its logical slots. A standby may be
-//! the next leader, and without a copy the slot's consumer would lose its unread changes.
+//! the next leader, and without a copy the slot's consumer would lose its unread changes. A standby that
+//! restarts for a copy leaves `/sync`, so the stop also waits until one is listed again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,15 +36,16 @@ pub struct CopyWait {
 impl CopyWait {
     /// Waits for the copies, for up to [`TIMEOUT`], and then asks the core to shut down.
     pub async fn then_stop(self) {
-        if !matches!(tokio::time::timeout(TIMEOUT, self.await_copies()).await, Ok(Some(()))) {
-            tracing::warn!("stopping although a standby may lack the copy of a logical slot");
+        let mut cause = None;
+        if !matches!(tokio::time::timeout(TIMEOUT, self.await_copies(&mut cause)).await, Ok(Some(()))) {
+            let cause = cause.as_deref().unwrap_or("a standby may lack the copy of a logical slot");
+            tracing::warn!("stopping although {cause}");
         }
         drop(self.events.send(Event::Shutdown).await);
     }
 
-    /// `None` if the DCS cannot be read. The standbys copy no slot then.
-    async fn await_copies(&self) -> Option<()> {
-        let had_synchronous_standby = self.has_synchronous_standby();
+    /// `None` if the DCS cannot be read. The standbys copy no slot then. `cause` is what the stop last waited for.
+    async fn await_copies(&self, cause: &mut Option<String>) -> Option<()> {
         // A cycle whose probe fails has no list. The last known one counts then, and `/status` if there is none.
         let mut slots = self.slots_to_survive();
         probe_into_report(&self.postgres, &self.reports, None).await;
@@ -53,32 +55,22 @@ impl CopyWait {
             slots = Some(present);
             self.run_cycle().await?;
         }
-        let (mut logged, mut was_waiting) = (None, false);
         loop {
             slots = self.slots_to_survive().or(slots);
-            let mut missing = self.missing_copy(slots.as_deref()).await;
-            // A standby that restarts for its copy leaves `/sync`, and cannot be promoted until it is listed again.
-            if logged.is_some() && had_synchronous_standby && !self.has_synchronous_standby() {
-                missing.get_or_insert_with(|| "no standby is synchronous again yet".to_owned());
+            let obstacle = self.obstacle(slots.as_deref()).await;
+            match &obstacle {
+                None if cause.is_none() => return Some(()),
+                Some(text) if obstacle != *cause => {
+                    let seconds = TIMEOUT.as_secs();
+                    tracing::warn!("the stop waits for up to {seconds} s, or for a second signal: {text}");
+                }
+                // A cycle's own write of `/sync` shows only in the next one, so a wait ends after two good cycles.
+                None | Some(_) => {}
             }
-            // A cycle's own write of `/sync` shows only in the next one, so a wait ends after two good cycles.
-            if !std::mem::replace(&mut was_waiting, missing.is_some()) && missing.is_none() {
-                return Some(());
-            }
-            if let Some(missing) = missing.filter(|missing| logged.as_ref() != Some(missing)) {
-                let seconds = TIMEOUT.as_secs();
-                tracing::warn!("the stop waits for up to {seconds} s, or for a second signal: {missing}");
-                logged = Some(missing);
-            }
+            *cause = obstacle;
             tokio::time::sleep(POLL_INTERVAL).await;
             self.run_cycle().await?;
         }
-    }
-
-    fn has_synchronous_standby(&self) -> bool {
-        let report = self.reports.borrow();
-        let sync = report.cluster.as_deref().and_then(|cluster| cluster.trusted_sync().ok());
-        report.is_synchronous_mode && sync.is_some_and(|sync| !sync.standbys.is_empty())
     }
 
     fn slots_to_survive(&self) -> Option<Vec<String>> {
@@ -93,15 +85,14 @@ impl CopyWait {
         tokio::time::timeout(self.retry_timeout, has_read).await.ok()?.ok().map(drop)
     }
 
-    async fn missing_copy(&self, slots: Option<&[String]>) -> Option<String> {
+    async fn obstacle(&self, slots: Option<&[String]>) -> Option<String> {
         let report = self.reports.borrow().clone();
         let cluster = cluster_to_hand_over(&report)?;
         let slots = slots.unwrap_or(&cluster.status.logical_slots);
         let all = MissingSlots::among(slots, &[])?;
-        for (name, member) in &cluster.members {
-            if *name == report.name || member.tags.nofailover() {
-                continue;
-            }
+        let standbys =
+            || cluster.members.iter().filter(|(name, member)| **name != report.name && !member.tags.nofailover());
+        for (name, member) in standbys() {
             match self.client.status_of(name, member, QUERY_TIMEOUT).await.and_then(|status| status.logical_slots) {
                 Some(usable) => {
                     if let Some(missing) = MissingSlots::among(slots, &usable) {
@@ -112,7 +103,10 @@ impl CopyWait {
                 None => {}
             }
         }
-        None
+        let lists_none =
+            report.is_synchronous_mode && cluster.trusted_sync().is_ok_and(|sync| sync.standbys.is_empty());
+        let may_be_listed = standbys().any(|(_, member)| must_confirm(member) && !member.tags.nosync());
+        (lists_none && may_be_listed).then(|| "/sync lists no standby, so no member could be promoted".to_owned())
     }
 }
 

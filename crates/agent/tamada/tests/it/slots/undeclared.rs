@@ -256,6 +256,7 @@ fn stop_after_a_new_slot(synchronous_mode: &Value) {
     await_published(&cluster, 0, "cdc", true);
     wait("the standby lacks the copy", || (cluster.status(1)?["logical_slots"] == json!([])).then_some(()));
     assert_eq!(cluster.stop(0), Some(0));
+    assert!(!cluster.log(0).contains("stopping although"));
     wait("the standby is promoted", || cluster.sql(1, "insert into t values (2)").ok());
     assert_eq!(consume(&cluster, 1), Ok(vec![1, 2]));
 }
